@@ -58,7 +58,8 @@ pub(super) use placement::{
 };
 pub(super) use profile::{ProfileCommand, SetProfileArgs};
 pub(super) use security::{
-    AuditArgs, CertCommand, CreateTokenArgs, GatewayArgs, IssueArgs, NodeSecurityArgs, TokenCommand,
+    AuditArgs, CertCommand, CreateTokenArgs, EditTokenArgs, GatewayArgs, IssueArgs,
+    NodeSecurityArgs, TokenCommand,
 };
 #[cfg(feature = "sim")]
 pub(super) use sim::SimArgs;

@@ -44,7 +44,7 @@ pub(crate) const FORMAT_WITH_TIERED: u32 = 4;
 pub(crate) const FORMAT_WITH_BATCHES: u32 = 5;
 /// A point with compacted logs.
 pub(crate) const FORMAT_WITH_GAPS: u32 = 6;
-/// A point with aborted or undecided records.
+/// A point with aborted or undecided records, or with access tokens that have rules or verifiers.
 pub(crate) const FORMAT_WITH_TRANSACTIONS: u32 = 7;
 
 /// The manifest of one backup: the cluster's state and the objects written.

@@ -25,7 +25,7 @@ use super::point::{
 use super::runs::Run;
 use super::store::Store;
 use super::tiered::TierCopy;
-use super::tokens::save_tokens;
+use super::tokens::{self, save_tokens};
 
 /// Adds a point to the set, in at most `attempts` attempts. `on_copied` is called with the number
 /// of bytes copied, and may wait. If `on_copied_in_store` is given, tiered records are copied
@@ -175,6 +175,9 @@ pub fn take_point(
         gateway_logs: [S2_CATALOG, KAFKA_TOPICS].iter().any(|name| is_hidden(client, name)),
     });
     point.access_tokens = tokens.unwrap_or_default();
+    if tokens::feature_level(&point.access_tokens) >= loggos_protocol::Rule::FEATURE_LEVEL {
+        point.format = FORMAT_WITH_TRANSACTIONS;
+    }
     point.ended_ms = point.ended_ms.max(now_ms());
     point.write(store)?;
     Ok(point)

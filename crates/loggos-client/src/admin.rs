@@ -17,3 +17,4 @@ pub(crate) mod quorum_status;
 pub(crate) mod replicas;
 mod settings;
 pub mod tier;
+mod tokens;

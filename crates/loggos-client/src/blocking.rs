@@ -415,6 +415,22 @@ impl Client {
         self.runtime.block_on(self.client.create_token(token))
     }
 
+    /// The blocking version of [`crate::Client::grant`].
+    ///
+    /// # Errors
+    /// The same as for the async method.
+    pub fn grant(&self, name: &str, entries: &[String]) -> Result<(), ClientError> {
+        self.runtime.block_on(self.client.grant(name, entries))
+    }
+
+    /// The blocking version of [`crate::Client::withdraw`].
+    ///
+    /// # Errors
+    /// The same as for the async method.
+    pub fn withdraw(&self, name: &str, entries: &[String]) -> Result<(), ClientError> {
+        self.runtime.block_on(self.client.withdraw(name, entries))
+    }
+
     /// The blocking version of [`crate::Client::revoke_token`].
     ///
     /// # Errors

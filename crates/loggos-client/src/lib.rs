@@ -101,9 +101,9 @@ pub use loggos_protocol::{
     AccessRequest, Action, AppendConditions, ClockStatus, ClusterDigest, ClusterId, Compression,
     Epoch, ErrorCode, FenceGuard, FenceToken, GroupId, HeaderList, KeySpaceStatus, LOST_HEADER,
     LimitStatus, Limits, LogConfig, LogId, LogStatus, Member, MemberChange, MemberRole, NodeId,
-    NodeStatus, Position, ProducerBatch, Quota, ReadLevel, RecordParts, RefuseReason, RequestId,
-    Response, Retention, Secret, Sequence, SessionConfig, SessionId, StoredToken, TOMBSTONE_HEADER,
-    Token, Welcome, WireError,
+    NodeStatus, Permission, Position, ProducerBatch, Quota, ReadLevel, RecordParts, RefuseReason,
+    RequestId, Response, Retention, Rule, Secret, Sequence, SessionConfig, SessionId, StoredToken,
+    TOMBSTONE_HEADER, Token, Welcome, WireError,
 };
 
 #[cfg(feature = "tokio")]

@@ -131,4 +131,6 @@ pub use status::{
     SessionsStatus, SnapshotStatus, SpaceHeldStatus, StageStatus, StateDiffers, StateStatus,
 };
 pub use timestamps::{Timestamps, push_timestamp};
-pub use tokens::{AccessRequest, Action, Secret, StoredToken, Token};
+#[doc(hidden)]
+pub use tokens::records as token_records;
+pub use tokens::{AccessRequest, Action, Permission, Rule, Secret, StoredToken, Token};

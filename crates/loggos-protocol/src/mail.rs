@@ -12,6 +12,7 @@ use bytes::Bytes;
 use crate::ids::{ClusterId, DEFAULT_LOG_NAME, GroupId, LogId};
 use crate::internal_logs::is_per_group;
 use crate::kv::{Encoded, Reader, encode_enums, encode_structs};
+use crate::token_records::{EditCommand, TokenEdit};
 use crate::transaction::{TransactionChange, TransactionMessage};
 use crate::{
     AccessRequest, GROUPS_MAX, LOG_NAME_BYTES_MAX, LogConfig, META_SIZE_MAX, Retention, StoredToken,
@@ -41,11 +42,22 @@ pub enum Message {
     LogsAnnounced,
     /// Needs feature level 9 in both groups.
     Transaction(TransactionMessage),
+    /// Needs feature level 9 in both groups.
+    EditToken(TokenEdit),
 }
 
 impl Message {
     pub fn is_about_tokens(&self) -> bool {
-        matches!(self, Message::CreateToken(_) | Message::RevokeToken(_) | Message::TokensSent)
+        use Message::{CreateToken, EditToken, RevokeToken, TokensSent};
+        matches!(self, CreateToken(_) | EditToken(_) | RevokeToken(_) | TokensSent)
+    }
+
+    /// Whether the receiver needs [`Rule::FEATURE_LEVEL`](crate::Rule::FEATURE_LEVEL).
+    pub fn has_rules(&self) -> bool {
+        match self {
+            Message::CreateToken(stored) => stored.token.rules().next().is_some(),
+            other => matches!(other, Message::EditToken(_)),
+        }
     }
 }
 
@@ -82,6 +94,10 @@ pub enum MailRequest {
     /// Performs an [`AccessRequest::Create`], unless a token with a higher number than this one has
     /// been revoked. In that case it returns the newest token's number, for the next attempt.
     CreateToken(u64, Box<AccessRequest>),
+    /// Changes a token. Like `CreateToken`, it may return a number for the next attempt instead.
+    EditToken(EditCommand),
+    /// Returns the record of the token with this name, linearizably.
+    FindToken(String),
 }
 
 impl MailRequest {
@@ -167,12 +183,12 @@ encode_enums! {
     Message {
         0 Create(config), 1 Held(name, log), 2 Declined(config), 3 Gone(name, log),
         4 Check(name, log), 5 NameTaken(name, log), 6 CreateToken(token), 7 RevokeToken(name),
-        8 TokensSent, 9 Subscribe, 10 LogsAnnounced, 11 Transaction(message)
+        8 TokensSent, 9 Subscribe, 10 LogsAnnounced, 11 Transaction(message), 12 EditToken(edit)
     }
     MailRequest {
         0 Deliver(era, parcel), 1 Acknowledge(era, group, count),
         2 DescribeLogs(logs, is_linearizable), 3 Wake, 4 Subscribe(group), 5 ListGroups,
-        6 CreateSpread(config), 7 CreateToken(seen, creation)
+        6 CreateSpread(config), 7 CreateToken(seen, creation), 8 EditToken(command), 9 FindToken(name)
     }
     MailChange {
         0 BeginEra, 1 Subscribe(group), 2 Create(config, groups), 3 Receive(parcel, has_room),

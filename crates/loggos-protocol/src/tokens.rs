@@ -11,6 +11,9 @@
 //!          4 secret text, linearizable u8; 5 by text, action text, subject text; 6 after text
 //! ```
 
+pub mod records;
+mod rule;
+
 use std::fmt;
 
 use serde::Serialize;
@@ -21,6 +24,8 @@ use crate::ids::GroupId;
 use crate::kind::FrameKind;
 use crate::quota::Quota;
 
+pub use rule::{Permission, Rule};
+
 /// The maximum length of each text field in an audit note, in bytes.
 const NOTE_BYTES_MAX: usize = 1024;
 
@@ -30,6 +35,8 @@ const SHIELDED_PREFIXES: [&str; 2] = ["s2/", "loggos/kafka/"];
 /// The prefix of a secret that stands for a certificate's subject. Ordinary secrets contain no
 /// space, so they cannot collide with such a secret, and older nodes reject it.
 const CERTIFICATE_PREFIX: &str = "certificate ";
+/// Like [`CERTIFICATE_PREFIX`], for a secret that stands for the hash of another.
+const HASH_PREFIX: &str = "hash ";
 
 /// The secret that a client presents to authenticate with a token. `Debug` does not print it.
 #[derive(Clone, Eq)]
@@ -54,7 +61,7 @@ impl Secret {
 
     /// Creates a secret from random bytes. Its prefix lets scanners detect leaked secrets.
     pub fn of_random(bytes: [u8; 32]) -> Secret {
-        Secret(bytes.iter().fold("loggos_".to_owned(), |text, byte| format!("{text}{byte:02x}")))
+        Secret(with_hex("loggos_", bytes))
     }
 
     /// Stands in for the secret of a token that is bound to a certificate's subject. Anybody can
@@ -77,12 +84,38 @@ impl Secret {
         self.0.strip_prefix(CERTIFICATE_PREFIX)?.lines().next()
     }
 
+    /// Stands in for the secret with this hash, which a client has proved to know without sending
+    /// it. Like a certificate's subject, it must be [vouched for](Secret::vouched_by).
+    #[doc(hidden)]
+    pub fn of_hash(hash: [u8; 32]) -> Secret {
+        Secret(with_hex(HASH_PREFIX, hash))
+    }
+
+    /// The hash that was passed to [`Secret::of_hash`].
+    #[doc(hidden)]
+    pub fn known_hash(&self) -> Option<[u8; 32]> {
+        let (digits, mut hash) = (self.0.strip_prefix(HASH_PREFIX)?, [0; 32]);
+        for (index, byte) in hash.iter_mut().enumerate() {
+            *byte = u8::from_str_radix(digits.get(2 * index..2 * index + 2)?, 16).ok()?;
+        }
+        Some(hash)
+    }
+
+    /// If this value only stands in for a secret, returns it without any voucher.
+    #[doc(hidden)]
+    pub fn stand_in(&self) -> Option<Secret> {
+        match self.certificate_subject() {
+            Some(subject) => Secret::of_certificate(subject).ok(),
+            None => self.known_hash().map(Secret::of_hash),
+        }
+    }
+
     /// The secret that a gateway presents for a client whose certificate it has verified. `admin`
     /// is the gateway's own secret. Ordinary secrets need no voucher, and are returned unchanged.
     #[must_use]
     pub fn vouched_by(&self, admin: &Secret) -> Secret {
-        match self.certificate_subject() {
-            Some(subject) => Secret(format!("{CERTIFICATE_PREFIX}{subject}\n{}", admin.0)),
+        match self.stand_in() {
+            Some(Secret(stand_in)) => Secret(format!("{stand_in}\n{}", admin.0)),
             None => self.clone(),
         }
     }
@@ -103,12 +136,21 @@ impl Secret {
     }
 
     fn decode(text: &str) -> Option<Secret> {
-        let Some(rest) = text.strip_prefix(CERTIFICATE_PREFIX) else { return Secret::new(text) };
-        let Some((subject, voucher)) = rest.split_once('\n') else {
-            return Secret::of_certificate(rest).ok();
-        };
-        Some(Secret::of_certificate(subject).ok()?.vouched_by(&Secret::new(voucher)?))
+        if !text.starts_with(CERTIFICATE_PREFIX) && !text.starts_with(HASH_PREFIX) {
+            return Secret::new(text);
+        }
+        let (claim, voucher) = text.split_once('\n').unzip();
+        let claim = Secret(claim.unwrap_or(text).to_owned());
+        let stand_in = claim.stand_in().filter(|valid| *valid == claim)?;
+        match voucher {
+            Some(voucher) => Some(stand_in.vouched_by(&Secret::new(voucher)?)),
+            None => Some(stand_in),
+        }
     }
+}
+
+fn with_hex(prefix: &str, bytes: [u8; 32]) -> String {
+    bytes.iter().fold(prefix.to_owned(), |text, byte| format!("{text}{byte:02x}"))
 }
 
 /// Compares secrets of equal length in constant time.
@@ -167,7 +209,8 @@ pub struct Token {
     /// The permitted actions, in the order of [`Action::ALL`]. A token with no actions can still
     /// read status and metrics.
     pub actions: Vec<Action>,
-    /// The patterns of the logs that the actions are permitted on.
+    /// The patterns of the logs that the actions are permitted on. An entry can also be a [`Rule`],
+    /// which has its own permission.
     pub logs: Vec<String>,
     /// The patterns of the S2 basins that the actions are permitted on.
     pub basins: Vec<String>,
@@ -182,8 +225,10 @@ pub struct Token {
 }
 
 impl Token {
-    /// The maximum encoded size, in bytes.
+    /// The maximum encoded size of a token without rules, in bytes.
     pub const BYTES_MAX: usize = 2048;
+    /// The maximum encoded size of a token with rules, in bytes.
+    pub const EXTENDED_BYTES_MAX: usize = 6144;
     /// The name under which the root token acts.
     pub const ROOT_NAME: &str = "root";
     /// The prefix of the names of audit logs.
@@ -195,6 +240,8 @@ impl Token {
 
     const NAME_BYTES_MAX: usize = 96;
     const PATTERNS_MAX: usize = 32;
+    const ENTRIES_MAX: usize = u8::MAX as usize;
+    const TOO_LARGE: &str = "a token must not exceed 255 rules or 6144 bytes";
 
     /// The root token, which permits everything.
     pub fn root() -> Token {
@@ -215,9 +262,21 @@ impl Token {
         pattern.strip_suffix('*').map_or(pattern == name, |prefix| name.starts_with(prefix))
     }
 
+    /// The entries of [`Token::logs`] that have their own permission.
+    pub fn rules(&self) -> impl Iterator<Item = Rule<'_>> {
+        self.logs.iter().filter_map(|entry| Rule::parse(entry))
+    }
+
+    /// The feature level that a cluster needs to store this token.
+    pub fn feature_level(&self) -> u16 {
+        if self.rules().next().is_some() { Rule::FEATURE_LEVEL } else { Token::FEATURE_LEVEL }
+    }
+
     /// Whether the token includes this action, regardless of its log patterns.
     pub fn has(&self, action: Action) -> bool {
+        let by_rule = |wanted| self.rules().any(|rule| rule.permission.implies(wanted));
         self.actions.iter().any(|own| *own == action || *own == Action::Admin)
+            || Permission::of_action(action).is_some_and(by_rule)
     }
 
     /// Whether the token may see the named log, including its settings and tail.
@@ -226,20 +285,42 @@ impl Token {
     /// through patterns that name them explicitly, or with a backup token, which only reads `*`.
     /// One invalid record in them could break that API for all users.
     pub fn sees(&self, log: &str) -> bool {
-        let is_for_backups = |pattern: &str| pattern == "*" && self.actions == [Action::Read];
-        let shield = || SHIELDED_PREFIXES.into_iter().find(|prefix| log.starts_with(prefix));
-        let reaches = |pattern: &String| {
-            Token::matches(pattern, log)
-                && (shield().is_none_or(|prefix| pattern.starts_with(prefix))
-                    || is_for_backups(pattern))
-        };
-        self.has(Action::Admin)
-            || (self.logs.iter().any(reaches) && !log.starts_with(Token::AUDIT_PREFIX))
+        self.is_admin() || self.has_pattern_for(log) || self.has_rule(Permission::Describe, log)
     }
 
     /// Whether the token permits `action` on the named log.
     pub fn permits(&self, action: Action, log: &str) -> bool {
-        self.has(action) && self.sees(log)
+        Permission::of_action(action).map_or(self.is_admin(), |wanted| self.allows(wanted, log))
+    }
+
+    /// Like [`Token::permits`], but also for the finer permissions of Kafka's ACLs. A plain pattern
+    /// grants a permission through the action that includes it.
+    pub fn allows(&self, permission: Permission, log: &str) -> bool {
+        let has_action = permission.action().is_some_and(|action| self.actions.contains(&action));
+        self.is_admin()
+            || (has_action && self.has_pattern_for(log))
+            || self.has_rule(permission, log)
+    }
+
+    fn is_admin(&self) -> bool {
+        self.actions.contains(&Action::Admin)
+    }
+
+    fn has_pattern_for(&self, log: &str) -> bool {
+        let is_for_backups = |pattern: &str| pattern == "*" && self.actions == [Action::Read];
+        self.logs.iter().any(|pattern| {
+            Token::matches(pattern, log)
+                && !pattern.contains(':')
+                && (passes_shield(pattern, log) || is_for_backups(pattern))
+        }) && !log.starts_with(Token::AUDIT_PREFIX)
+    }
+
+    fn has_rule(&self, wanted: Permission, log: &str) -> bool {
+        self.rules().any(|Rule { permission, pattern }| {
+            permission.implies(wanted)
+                && Token::matches(pattern, log)
+                && passes_shield(pattern, log)
+        }) && !log.starts_with(Token::AUDIT_PREFIX)
     }
 
     /// Whether it has expired at this time, in milliseconds since 1970.
@@ -249,11 +330,11 @@ impl Token {
 
     /// Checks the token, and returns the reason if it is invalid.
     pub fn validate(&self) -> Result<(), &'static str> {
-        let is_pattern = |pattern: &String| {
-            let permitted = |c: u8| c.is_ascii_alphanumeric() || b".-_/".contains(&c);
-            !pattern.is_empty()
-                && pattern.strip_suffix('*').unwrap_or(pattern).bytes().all(permitted)
-        };
+        self.logs.iter().try_for_each(|entry| rule::check_entry(entry))?;
+        self.basins.iter().try_for_each(|pattern| rule::check_pattern(pattern))?;
+        let (rules, size) = (self.rules().count(), self.encode().len());
+        // The limits without rules hold for the rest, so withdrawing a rule keeps a token valid.
+        let rule_bytes: usize = self.rules().map(|rule| 2 + rule.to_string().len()).sum();
         let name = &self.name;
         if !(1..=Token::NAME_BYTES_MAX).contains(&name.len()) || name.contains(char::is_control) {
             Err("a token's name must have 1 to 96 bytes and no control characters")
@@ -261,14 +342,16 @@ impl Token {
             Err("the name `root` belongs to the root token")
         } else if !self.actions.is_sorted_by(|a, b| a < b) {
             Err("a token's actions must be in order, without duplicates")
-        } else if self.logs.len().max(self.basins.len()) > Token::PATTERNS_MAX {
+        } else if (self.logs.len() - rules).max(self.basins.len()) > Token::PATTERNS_MAX {
             Err("a token may have at most 32 log patterns and 32 basin patterns")
-        } else if !self.logs.iter().chain(&self.basins).all(is_pattern) {
-            Err("a pattern must be a name, or a prefix followed by `*`")
         } else if self.expires_ms == Some(0) || self.quota.limits().contains(&Some(0)) {
             Err("a token's expiry and limits must be above 0")
-        } else if self.s2_scope.as_deref() == Some("") || self.encode().len() > Token::BYTES_MAX {
+        } else if self.s2_scope.as_deref() == Some("")
+            || size.saturating_sub(rule_bytes) > Token::BYTES_MAX
+        {
             Err("a token must not exceed 2048 bytes")
+        } else if self.logs.len() > Token::ENTRIES_MAX || size > Token::EXTENDED_BYTES_MAX {
+            Err(Token::TOO_LARGE)
         } else {
             Ok(())
         }
@@ -283,7 +366,7 @@ impl Token {
         self.quota.limits().into_iter().for_each(|limit| out.put_u64(limit.unwrap_or(0)));
         for patterns in [&self.logs, &self.basins] {
             out.put_u8(patterns.len() as u8);
-            patterns.iter().for_each(|pattern| out.put_text(pattern, Token::BYTES_MAX));
+            patterns.iter().for_each(|pattern| out.put_text(pattern, Token::EXTENDED_BYTES_MAX));
         }
         out.put_text(self.s2_scope.as_deref().unwrap_or_default(), Token::BYTES_MAX);
         out
@@ -328,6 +411,12 @@ impl Token {
         let s2_scope = Some(fields.text()?.to_owned()).filter(|scope| !scope.is_empty());
         Ok(Token { name, actions, logs, basins, expires_ms, quota, s2_scope })
     }
+}
+
+/// Whether the log is not one of a gateway's, or the pattern names those explicitly.
+fn passes_shield(pattern: &str, log: &str) -> bool {
+    let shield = SHIELDED_PREFIXES.into_iter().find(|prefix| log.starts_with(prefix));
+    shield.is_none_or(|prefix| pattern.starts_with(prefix))
 }
 
 /// An access token request from an administrator or a gateway. Each group keeps its own copy of the
@@ -491,6 +580,54 @@ mod tests {
         assert!(!sees(Action::Append, "*", catalog) && !sees(Action::Read, "loggos/*", catalog));
         assert!(sees(Action::Read, "*", catalog) && sees(Action::Trim, "loggos/kafka/*", catalog));
         assert!(sees(Action::Append, "*", "kafka/orders/0"));
+    }
+
+    #[test]
+    fn rule_grants_only_its_own_permission() {
+        let logs = ["orders", "read:in/*", "create:kafka/t/*", "delete:old", "all:s2*"];
+        let token = Token { logs: logs.map(str::to_owned).into(), ..token() };
+        assert_eq!((token.validate(), token.feature_level()), (Ok(()), Rule::FEATURE_LEVEL));
+        for (log, expected) in [
+            ("orders", &[Action::Append, Action::Trim][..]),
+            ("in/a", &[Action::Read]),
+            ("kafka/t/0", &[]),
+            ("old", &[Action::Trim]),
+            ("s2x", &Action::ALL[..4]),
+        ] {
+            let permitted = Action::ALL.into_iter().filter(|action| token.permits(*action, log));
+            assert_eq!(Vec::from_iter(permitted), expected, "{log}");
+            assert!(token.sees(log), "{log}");
+        }
+        assert!(token.allows(Permission::Create, "kafka/t/0"));
+        assert!(!token.allows(Permission::Delete, "kafka/t/0") && !token.has(Action::Admin));
+        assert!(!token.sees("s2/catalog") && !token.sees("read:in/a"));
+    }
+
+    #[test]
+    fn rules_have_their_own_limits() {
+        let with = |count: usize, size: usize| {
+            let logs = (0..count).map(|index| format!("read:{index:0size$}")).collect();
+            Token { logs, ..token() }
+        };
+        for token in [with(255, 10), with(1, 6000)] {
+            assert_eq!(Token::decode(&token.encode()), Some(token));
+        }
+        for token in [with(256, 10), with(100, 60), with(1, 7000)] {
+            assert_eq!(token.validate(), Err(Token::TOO_LARGE));
+        }
+    }
+
+    #[test]
+    fn secret_of_a_hash_cannot_be_typed_and_survives_a_frame() {
+        let (bare, admin) = (Secret::of_hash([0xab; 32]), Secret::of_random([1; 32]));
+        let vouched = bare.vouched_by(&admin);
+        assert_eq!((bare.voucher(), vouched.voucher()), (None, Some(admin.clone())));
+        assert_eq!((Secret::new(bare.expose()), admin.stand_in()), (None, None));
+        assert_eq!(Secret::decode(&format!("{}0", bare.expose())), None);
+        for secret in [bare, vouched] {
+            assert_eq!(secret.known_hash(), Some([0xab; 32]));
+            assert_eq!(Secret::decode(secret.expose()), Some(secret));
+        }
     }
 
     #[test]

@@ -42,7 +42,11 @@ pub const BEYOND_EVERY_TAIL: Position = Position(1 << 63);
 /// Whether a token may use a transactional id. Ids other than Kafka's are random, and belong to the
 /// token that has first used them.
 pub fn permits(token: &Token, id: &str) -> bool {
-    token.has(Action::Append) && (!id.starts_with(KAFKA_PREFIX) || token.sees(id))
+    if id.starts_with(KAFKA_PREFIX) {
+        token.permits(Action::Append, id)
+    } else {
+        token.has(Action::Append)
+    }
 }
 
 /// The current user of a transactional id. Raising the epoch fences the previous one.

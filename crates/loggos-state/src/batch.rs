@@ -41,6 +41,7 @@ use loggos_protocol::FenceGuard;
 use loggos_protocol::kv::{ChangeRequest, SpaceRequest};
 use loggos_protocol::mail::MailCommand;
 use loggos_protocol::spanning::{self, Part};
+use loggos_protocol::token_records::{EditCommand, TokenRecord};
 use loggos_protocol::transaction::ProducerHeader;
 
 use super::cleaning_change::CleaningChange;
@@ -48,7 +49,6 @@ use super::kv::Tick;
 use super::log_set::LogSet;
 use super::relocation::Relocation;
 use super::tier_change::TierChange;
-use super::tokens::StoredToken;
 use loggos_base::limits::{
     APPEND_BYTES_MAX, ENTRY_HEADER_SIZE, HUGE_VALUE_BYTES_MAX, LOGS_PER_BATCH_MAX, VALUE_BYTES_MAX,
 };
@@ -274,8 +274,10 @@ impl<'a> Command<'a> {
                     || self.mail().is_some()
             }
             CommandKind::Relocate => self.relocation().is_some(),
-            CommandKind::CreateToken => StoredToken::decode(self.block).is_some(),
-            CommandKind::RevokeToken => str::from_utf8(self.block).is_ok(),
+            CommandKind::CreateToken => TokenRecord::decode(self.block).is_some(),
+            CommandKind::RevokeToken => {
+                str::from_utf8(self.block).is_ok() || EditCommand::from_block(self.block).is_some()
+            }
             // Check only the format byte. A malformed change is rejected when it is applied, in the
             // same way by every version.
             CommandKind::ChangeKeys => {

@@ -67,5 +67,5 @@ pub use snapshot::DecodeError;
 pub use state::StateMachine;
 pub use tier::Tier;
 pub use tier_change::{Eviction, TierChange, TierCommit};
-pub use tokens::{SecretHash, StoredToken, TokenOutcome, Tokens};
+pub use tokens::{SecretHash, StoredToken, TokenOutcome, Tokens, TokensVersion};
 pub use transactions::{Coordinator, Participant, Ranges, TransactionLimits};

@@ -17,12 +17,13 @@ use loggos_base::limits::LOG_NAME_BYTES_MAX;
 use loggos_base::{ClusterId, GroupId, LogConfig, LogId, TokenId};
 use loggos_protocol::kv::{Encoded, Reader};
 use loggos_protocol::mail::{MailChange, MailCommand, Message, Postmark, recovered_name};
+use loggos_protocol::token_records::{TokenEdit, TokenRecord};
 
 use super::hash::mix;
 use super::logs::Logs;
 use super::outcome::{CommandOutcome, MailOutcome};
 use super::snapshot::COUNTER_MAX;
-use super::tokens::{StoredToken, TokenOutcome, Tokens};
+use super::tokens::{TokenOutcome, Tokens};
 use super::transactions::{Coordinator, TransactionLimits};
 pub use outboxes::Outboxes;
 pub(crate) use pointers::PointersEncoding;
@@ -192,7 +193,8 @@ impl Mail {
                 self.outboxes.send(from, reply);
             }
             Message::NameTaken(name, log) => self.rename_guest(&name, log, at.logs),
-            Message::CreateToken(token) => _ = at.tokens.create(*token, at.now_ms),
+            Message::CreateToken(token) => _ = at.tokens.create((*token).into(), at.now_ms),
+            Message::EditToken(edit) => _ = at.tokens.edit(&edit),
             Message::RevokeToken(name) => _ = at.tokens.revoke(&name),
             Message::LogsAnnounced => self.announced |= 1 << from.0,
             Message::TokensSent => self.has_tokens = true,
@@ -281,7 +283,7 @@ impl Mail {
     pub(super) fn create_token(
         &mut self,
         tokens: &mut Tokens,
-        new: StoredToken,
+        new: TokenRecord,
         now_ms: u64,
     ) -> CommandOutcome {
         if let Some(full) = self.subscribers.iter().find(|to| self.outboxes.is_full(**to)) {
@@ -294,7 +296,21 @@ impl Mail {
             if let Some(name) = evicted {
                 self.forward(&Message::RevokeToken(name));
             }
-            self.forward(&Message::CreateToken(Box::new(new)));
+            self.forward(&Message::CreateToken(Box::new(new.stored)));
+        }
+        CommandOutcome::Token(outcome)
+    }
+
+    /// Applies and forwards an edit. A full outbox refuses a grant, but never delays a withdrawal.
+    pub(super) fn edit_token(&mut self, tokens: &mut Tokens, edit: TokenEdit) -> CommandOutcome {
+        let full = self.subscribers.iter().find(|to| self.outboxes.is_full(**to));
+        if let Some(full) = full.filter(|_| edit.is_grant) {
+            return CommandOutcome::Mail(MailOutcome::Full(*full));
+        }
+        let entries = |tokens: &Tokens| Some(tokens.record(&edit.name)?.stored.token.logs.len());
+        let (before, outcome) = (entries(tokens), tokens.edit(&edit));
+        if entries(tokens) != before {
+            self.forward(&Message::EditToken(edit));
         }
         CommandOutcome::Token(outcome)
     }

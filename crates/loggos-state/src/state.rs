@@ -15,6 +15,7 @@ use loggos_base::{
 use loggos_protocol::kv::EXTENDED_FEATURE_LEVEL;
 use loggos_protocol::mail::{MailChange, MailCommand};
 use loggos_protocol::sparse::SparseBlock;
+use loggos_protocol::token_records::{EditCommand, TokenRecord};
 use loggos_protocol::transaction::{self, ProducerHeader, ProducerReport, Transactor};
 use loggos_protocol::{
     FenceGuard, ProducerBatch, ProducerRejection, compaction, has_block_header, spanning,
@@ -32,7 +33,7 @@ use super::sessions::{DuplicateCheck, SessionCounters, SessionLimits, Sessions};
 use super::snapshot::{DecodeError, Decoder, Encoder, Parts};
 use super::tier::Tier;
 use super::tier_change::TierChange;
-use super::tokens::{StoredToken, TokenOutcome, Tokens};
+use super::tokens::{TokenOutcome, Tokens};
 use super::transactions::Coordinator;
 
 /// The state machine of one group.
@@ -518,13 +519,16 @@ impl StateMachine {
                 {
                     return CommandOutcome::Token(TokenOutcome::Overtaken);
                 }
-                let token = StoredToken::decode(command.block).expect("parsed");
+                let token = TokenRecord::decode(command.block).expect("parsed");
                 match &mut self.mail {
                     Some(mail) => mail.create_token(&mut self.tokens, token, self.timestamp_ms),
                     None => CommandOutcome::Token(self.tokens.create(token, self.timestamp_ms)),
                 }
             }
             CommandKind::RevokeToken => {
+                if let Some(edit) = EditCommand::from_block(command.block) {
+                    return self.edit_token(edit);
+                }
                 let name = str::from_utf8(command.block).expect("parsed");
                 let outcome = self.tokens.revoke(name);
                 self.mail.iter_mut().for_each(|mail| mail.forward_revocation(name, outcome));
@@ -622,6 +626,16 @@ impl StateMachine {
                     Err(rejection) => CommandOutcome::Rejected(rejection),
                 }
             }
+        }
+    }
+
+    fn edit_token(&mut self, command: EditCommand) -> CommandOutcome {
+        if self.tokens.is_overtaken(&command) {
+            return CommandOutcome::Token(TokenOutcome::Overtaken);
+        }
+        match &mut self.mail {
+            Some(mail) => mail.edit_token(&mut self.tokens, command.edit),
+            None => CommandOutcome::Token(self.tokens.edit(&command.edit)),
         }
     }
 

@@ -10,6 +10,7 @@ use std::ops::Bound::{Excluded, Unbounded};
 
 use loggos_base::{IdMap, Token, TokenId};
 pub use loggos_protocol::StoredToken;
+use loggos_protocol::token_records::{EditCommand, TokenEdit, TokenRecord};
 
 use super::snapshot::{DecodeError, Decoder, Encoder, Parts};
 
@@ -19,30 +20,38 @@ pub(crate) const TOKENS_MAX: usize = 4096;
 /// The SHA-256 of a token's secret.
 pub type SecretHash = [u8; 32];
 
-/// The outcome of a command that creates or revokes an access token.
+/// The outcome of a command that creates, edits or revokes an access token.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TokenOutcome {
-    /// The token was created or revoked, or an identical token already existed.
+    /// The token was created, edited or revoked, or an identical token already existed.
     Done,
     /// A different token already has the same name or secret.
     Exists,
     /// The limit on access tokens is reached.
     TooMany,
-    /// There is no such token to revoke.
+    /// There is no such token.
     Unknown,
-    /// The creation had no effect, because it might have undone a revocation.
+    /// The command had no effect, because it might have undone a revocation or a withdrawal.
     Overtaken,
+    /// The edit would exceed the limits of a token.
+    TooLarge,
 }
 
 /// The tokens of a group.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Tokens {
-    by_id: IdMap<TokenId, StoredToken>,
+    by_id: IdMap<TokenId, TokenRecord>,
     by_name: BTreeMap<String, TokenId>,
     by_hash: BTreeMap<SecretHash, TokenId>,
-    /// The number of the last token created.
+    /// The number of the last token created. A withdrawal also takes a number, which then looks
+    /// like that of a revoked token.
     last: TokenId,
+    /// The number of log patterns and rules in all tokens.
+    entries: usize,
 }
+
+/// A value that changes whenever a token is created, edited or revoked.
+pub type TokensVersion = (TokenId, usize, usize);
 
 impl Tokens {
     /// The number of tokens, including expired ones.
@@ -50,9 +59,8 @@ impl Tokens {
         self.by_id.len()
     }
 
-    /// A value that changes whenever a token is created or revoked.
-    pub fn version(&self) -> (TokenId, usize) {
-        (self.last, self.count())
+    pub fn version(&self) -> TokensVersion {
+        (self.last, self.count(), self.entries)
     }
 
     /// The number of the newest token, which may have been revoked.
@@ -67,9 +75,23 @@ impl Tokens {
         (remaining as u64) < self.last.0.saturating_sub(seen.0)
     }
 
+    /// Whether an edit may be a delayed copy of one from before a withdrawal, or from before its
+    /// token was created.
+    pub fn is_overtaken(&self, command: &EditCommand) -> bool {
+        self.has_revoked_after(TokenId(command.seen))
+            || self.by_name.get(&command.edit.name).is_some_and(|id| id.0 > command.seen)
+    }
+
+    pub fn record(&self, name: &str) -> Option<&TokenRecord> {
+        self.by_name.get(name).map(|id| &self.by_id[id])
+    }
+
     /// The token with this number, unless it was revoked or has expired by `now_ms`.
     pub fn valid(&self, id: TokenId, now_ms: u64) -> Option<&Token> {
-        self.by_id.get(&id).map(|stored| &stored.token).filter(|token| !token.has_expired(now_ms))
+        self.by_id
+            .get(&id)
+            .map(|record| &record.stored.token)
+            .filter(|token| !token.has_expired(now_ms))
     }
 
     /// The number of the token whose secret has this hash.
@@ -85,14 +107,16 @@ impl Tokens {
     /// Like [`Tokens::by_name_after`], but includes the hashes of the secrets.
     pub fn stored_after(&self, after: &str) -> impl Iterator<Item = &StoredToken> {
         let rest = self.by_name.range::<str, _>((Excluded(after), Unbounded));
-        rest.map(|(_, id)| &self.by_id[id])
+        rest.map(|(_, id)| &self.by_id[id].stored)
     }
 
     /// Creates a token, or succeeds if an identical one exists. A full table evicts an expired
     /// token.
-    pub(super) fn create(&mut self, new: StoredToken, now_ms: u64) -> TokenOutcome {
-        if let Some(id) = self.by_name.get(&new.token.name).or(self.by_hash.get(&new.hash)) {
-            return if self.by_id[id] == new { TokenOutcome::Done } else { TokenOutcome::Exists };
+    pub(super) fn create(&mut self, new: TokenRecord, now_ms: u64) -> TokenOutcome {
+        let StoredToken { hash, token } = &new.stored;
+        if let Some(id) = self.by_name.get(&token.name).or(self.by_hash.get(hash)) {
+            let is_same = self.by_id[id].stored == new.stored;
+            return if is_same { TokenOutcome::Done } else { TokenOutcome::Exists };
         }
         if self.count() >= TOKENS_MAX {
             let Some(name) = self.next_evicted(now_ms) else { return TokenOutcome::TooMany };
@@ -100,6 +124,22 @@ impl Tokens {
         }
         self.last = TokenId(self.last.0 + 1);
         self.insert(self.last, new);
+        TokenOutcome::Done
+    }
+
+    /// Changes a token's permissions. It keeps its number, and so its sessions and transactions.
+    pub(super) fn edit(&mut self, edit: &TokenEdit) -> TokenOutcome {
+        let Some(id) = self.by_name.get(&edit.name) else { return TokenOutcome::Unknown };
+        let token = &mut self.by_id.get_mut(id).expect("a name belongs to a token").stored.token;
+        let edited = edit.applied_to(token);
+        if edited.validate().is_err() {
+            return TokenOutcome::TooLarge;
+        }
+        self.entries = self.entries + edited.logs.len() - token.logs.len();
+        *token = edited;
+        if !edit.is_grant {
+            self.last = TokenId(self.last.0 + 1);
+        }
         TokenOutcome::Done
     }
 
@@ -113,16 +153,19 @@ impl Tokens {
         *self = Tokens { last: self.last, ..Tokens::default() };
     }
 
-    fn insert(&mut self, id: TokenId, stored: StoredToken) {
-        self.by_name.insert(stored.token.name.clone(), id);
-        self.by_hash.insert(stored.hash, id);
-        self.by_id.insert(id, stored);
+    fn insert(&mut self, id: TokenId, record: TokenRecord) {
+        let StoredToken { hash, token } = &record.stored;
+        self.by_name.insert(token.name.clone(), id);
+        self.by_hash.insert(*hash, id);
+        self.entries += token.logs.len();
+        self.by_id.insert(id, record);
     }
 
     pub(super) fn revoke(&mut self, name: &str) -> TokenOutcome {
         let Some(id) = self.by_name.remove(name) else { return TokenOutcome::Unknown };
-        let stored = self.by_id.remove(&id).expect("a name belongs to a token");
+        let stored = self.by_id.remove(&id).expect("a name belongs to a token").stored;
         self.by_hash.remove(&stored.hash);
+        self.entries -= stored.token.logs.len();
         TokenOutcome::Done
     }
 
@@ -152,7 +195,8 @@ impl Tokens {
         }
         for _ in 0..count {
             let (id, size) = (TokenId(from.u64()?), from.u16()?);
-            let stored = StoredToken::decode(from.bytes(size.into())?).ok_or(wrong)?;
+            let record = TokenRecord::decode(from.bytes(size.into())?).ok_or(wrong)?;
+            let stored = &record.stored;
             let is_next = tokens.by_name.keys().next_back() < Some(&stored.token.name)
                 && (1..=last.0).contains(&id.0)
                 && !tokens.by_id.contains_key(&id)
@@ -160,7 +204,7 @@ impl Tokens {
             if !is_next {
                 return Err(wrong);
             }
-            tokens.insert(id, stored);
+            tokens.insert(id, record);
         }
         Ok(tokens)
     }
@@ -262,6 +306,44 @@ mod tests {
         assert_eq!(machine.tokens().count(), 2);
     }
 
+    fn edit(machine: &mut StateMachine, seen: u64, is_grant: bool, entry: &str) -> TokenOutcome {
+        let edit = TokenEdit { name: "t1".to_owned(), is_grant, entries: vec![entry.to_owned()] };
+        let block = EditCommand { seen, edit }.to_block();
+        match apply(machine, 0, Command::new(CommandKind::RevokeToken, LogId(0), &block)) {
+            CommandOutcome::Token(outcome) => outcome,
+            other => panic!("{other:?}"),
+        }
+    }
+
+    #[test]
+    fn edits_hold_when_applied_and_a_delayed_grant_does_not_undo_a_withdrawal() {
+        let machine = &mut machine();
+        let trim = Command::new(CommandKind::Trim, LogId(1), &[0; 8]);
+        let before = machine.tokens().version();
+        assert_eq!(edit(machine, 2, true, "trim:own/*"), TokenOutcome::Done);
+        assert_ne!(machine.tokens().version(), before);
+        assert_ne!(apply(machine, 1, trim), DENIED);
+        assert_eq!(edit(machine, 2, false, "trim:own/*"), TokenOutcome::Done);
+        assert_ne!(machine.tokens().version(), before);
+        assert_eq!(edit(machine, 2, true, "trim:own/*"), TokenOutcome::Overtaken);
+        assert_eq!(apply(machine, 1, trim), DENIED);
+        let huge = format!("read:{}", "x".repeat(Token::EXTENDED_BYTES_MAX));
+        assert_eq!(edit(machine, 3, true, &huge), TokenOutcome::TooLarge);
+
+        apply(machine, 0, Command::new(CommandKind::RevokeToken, LogId(0), b"t1"));
+        assert_eq!(edit(machine, 3, true, "trim:own/*"), TokenOutcome::Unknown);
+        apply(machine, 0, Command::create_token(&stored(1, None).encode(), None));
+        assert_eq!(edit(machine, 3, true, "trim:own/*"), TokenOutcome::Overtaken);
+    }
+
+    #[test]
+    fn token_cannot_edit_itself() {
+        let edit = TokenEdit { name: "t1".into(), is_grant: true, entries: vec!["all:*".into()] };
+        let block = EditCommand { seen: 2, edit }.to_block();
+        let command = Command::new(CommandKind::RevokeToken, LogId(0), &block);
+        assert_eq!(apply(&mut machine(), 1, command), DENIED);
+    }
+
     #[test]
     fn session_belongs_to_its_token() {
         let machine = &mut machine();
@@ -282,14 +364,14 @@ mod tests {
         let mut tokens = Tokens::default();
         for number in 0..TOKENS_MAX as u16 {
             assert_eq!(
-                tokens.create(stored(number, (number == 7).then_some(5)), 0),
+                tokens.create(stored(number, (number == 7).then_some(5)).into(), 0),
                 TokenOutcome::Done
             );
         }
-        assert_eq!(tokens.create(stored(1, None), 0), TokenOutcome::Done);
-        assert_eq!(tokens.create(stored(1, Some(1)), 0), TokenOutcome::Exists);
-        assert_eq!(tokens.create(stored(9000, None), 4), TokenOutcome::TooMany);
-        assert_eq!(tokens.create(stored(9000, None), 5), TokenOutcome::Done);
+        assert_eq!(tokens.create(stored(1, None).into(), 0), TokenOutcome::Done);
+        assert_eq!(tokens.create(stored(1, Some(1)).into(), 0), TokenOutcome::Exists);
+        assert_eq!(tokens.create(stored(9000, None).into(), 4), TokenOutcome::TooMany);
+        assert_eq!(tokens.create(stored(9000, None).into(), 5), TokenOutcome::Done);
         assert_eq!(tokens.revoke("t7"), TokenOutcome::Unknown);
     }
 }

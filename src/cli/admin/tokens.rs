@@ -8,13 +8,13 @@ use loggos_client::{ClientError, LogStatus, ReadLevel, ReadOptions};
 use loggos_security::random_secret;
 use serde_json::{Value, json};
 
-use crate::cli::args::{AuditArgs, CreateTokenArgs, TokenCommand, now_ms};
+use crate::cli::args::{AuditArgs, CreateTokenArgs, EditTokenArgs, TokenCommand, now_ms};
 use crate::cli::client::logs::utc;
 use crate::cli::client::targets::connect;
 use crate::cli::error::CliError;
 use crate::cli::output::{Output, write_rows};
 
-/// Creates, lists or revokes tokens.
+/// Creates, lists, changes or revokes tokens.
 pub(crate) fn run(command: &TokenCommand) -> Result<(), CliError> {
     let mut output = Output::stdout();
     match command {
@@ -34,6 +34,11 @@ pub(crate) fn run(command: &TokenCommand) -> Result<(), CliError> {
                 output.write(table(&tokens).as_bytes())?;
             }
         }
+        TokenCommand::Grant(args) => {
+            let granted = connect(&args.target)?.grant(&args.name, &args.entries);
+            granted.map_err(edit_error)?;
+        }
+        TokenCommand::Withdraw(args) => withdraw(args)?,
         TokenCommand::Revoke { name, target } => {
             let revoked = connect(target)?.revoke_token(name);
             if !revoked.map_err(|error| CliError::operation(&error))? {
@@ -44,18 +49,45 @@ pub(crate) fn run(command: &TokenCommand) -> Result<(), CliError> {
     output.flush()
 }
 
+fn edit_error(error: ClientError) -> CliError {
+    match error {
+        ClientError::Options(why) => CliError::usage(why),
+        error => CliError::operation(&error),
+    }
+}
+
+/// A misspelt entry is reported, because its owner would believe that a permission is gone. It is
+/// withdrawn all the same: after an interrupted attempt, only some groups may still have it.
+fn withdraw(args: &EditTokenArgs) -> Result<(), CliError> {
+    let client = connect(&args.target)?;
+    let found = client.block_on(async |client| client.token_record(&args.name).await);
+    let before = found.map_err(CliError::failed)?.map(|record| record.stored.token.logs);
+    client.withdraw(&args.name, &args.entries).map_err(edit_error)?;
+    let before = before.unwrap_or_default();
+    match args.entries.iter().find(|entry| !before.contains(entry)) {
+        Some(entry) => Err(CliError::failed(format!(
+            "the token {:?} did not have {entry:?}: see `loggos token list`",
+            args.name
+        ))),
+        None => Ok(()),
+    }
+}
+
 fn create(output: &mut Output, args: &CreateTokenArgs) -> Result<(), CliError> {
     let token = Token {
         name: args.name.clone(),
         actions: Action::ALL.into_iter().filter(|action| args.allow.contains(action)).collect(),
-        logs: args.logs.clone(),
+        logs: [&args.logs[..], &args.rules].concat(),
         basins: args.basins.clone(),
         expires_ms: args.expires_in.map(|s| now_ms().saturating_add(s.saturating_mul(1000))),
         quota: args.quota.quota(),
         s2_scope: None,
     };
     token.validate().map_err(CliError::usage)?;
-    match (token.has(Action::Admin), token.logs.is_empty() && token.basins.is_empty()) {
+    match (token.has(Action::Admin), args.logs.is_empty() && args.basins.is_empty()) {
+        (true, true) if !args.rules.is_empty() => {
+            return Err(CliError::usage("`admin` applies everywhere: omit --rule"));
+        }
         (true, false) => {
             return Err(CliError::usage("`admin` applies everywhere: omit --log and --basin"));
         }

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 use loggos_base::{Action, Quota, Secret};
+use loggos_client::Rule;
 use loggos_flags::{DAY, time_in};
 use loggos_gateway::AllowedOrigin;
 use loggos_protocol::Compression;
@@ -145,6 +146,7 @@ pub(super) const TOKEN_EXAMPLES: &str = "Examples:
   (umask 077; loggos token generate > root.token)      for `loggos serve --root-token-file`
   export LOGGOS_TOKEN_FILE=root.token
   loggos token create shop --allow append,read --log 'orders/*' --target 10.0.0.1:7400
+  loggos token grant shop 'read:prices/*' --target 10.0.0.1:7400
   loggos token revoke shop --target 10.0.0.1:7400";
 
 /// What `loggos token` does.
@@ -164,6 +166,10 @@ pub(crate) enum TokenCommand {
         #[arg(long)]
         json: bool,
     },
+    /// Adds rules or patterns to a token, whose holders keep their secret
+    Grant(EditTokenArgs),
+    /// Removes rules or patterns from a token; exits with 3 if it lacks one of them
+    Withdraw(EditTokenArgs),
     /// Revokes a token, including on open connections; exits with 3 if the token does not exist
     Revoke {
         /// The name of the token
@@ -188,6 +194,9 @@ pub(crate) struct CreateTokenArgs {
     /// Grant the permissions on this log; a trailing `*` matches any suffix. May be repeated
     #[arg(long = "log", value_name = "PATTERN", requires = "allow")]
     pub logs: Vec<String>,
+    /// Grant one permission on one pattern, as in 'read:prices/*'. May be repeated
+    #[arg(long = "rule", value_name = "ACTION:PATTERN", value_parser = rule)]
+    pub rules: Vec<String>,
     /// Grant the permissions on this S2 basin; a trailing `*` matches any suffix. May be repeated
     #[arg(long = "basin", value_name = "PATTERN", requires = "allow")]
     pub basins: Vec<String>,
@@ -207,6 +216,24 @@ pub(crate) struct CreateTokenArgs {
     /// How much its holders may use together.
     #[command(flatten)]
     pub quota: QuotaArgs,
+}
+
+/// The flags of `loggos token grant` and `loggos token withdraw`.
+#[derive(Debug, Args)]
+pub(crate) struct EditTokenArgs {
+    /// The name of the token
+    pub name: String,
+    /// A rule such as 'read:prices/*', or a plain pattern, to which the token's `--allow` applies
+    #[arg(value_name = "RULE", required = true)]
+    pub entries: Vec<String>,
+    /// Which cluster to connect to.
+    #[command(flatten)]
+    pub target: TargetArgs,
+}
+
+fn rule(text: &str) -> Result<String, &'static str> {
+    let expected = "expected an action, a colon and a pattern, as in 'read:prices/*'";
+    Rule::parse(text).map(|_| text.to_owned()).ok_or(expected)
 }
 
 fn certificate_subject(text: &str) -> Result<String, &'static str> {

@@ -423,6 +423,52 @@ fn http_asks_for_the_same_tokens() {
 }
 
 #[test]
+fn rules_are_granted_and_withdrawn_while_a_token_is_in_use() {
+    let gateway = Gateway::start();
+    let (root, none) = (&*gateway.root, || Value::Null);
+    let shop = &*gateway.run("token create shop --rule append:out");
+    let records = |value| json!({"records": [{"value": value}]});
+    for log in ["in", "out"] {
+        gateway.run(&format!("log create {log}"));
+    }
+    gateway.expect(200, root, "POST /api/v1/logs/in/records", records("early"));
+    gateway.expect(403, shop, "GET /api/v1/logs/in/records", none());
+    gateway.run("token grant shop read:in trim:in");
+    gateway.expect(200, shop, "GET /api/v1/logs/in/records", none());
+    gateway.expect(200, shop, "POST /api/v1/logs/out/records", records("x"));
+    gateway.expect(403, shop, "POST /api/v1/logs/in/records", records("x"));
+    gateway.expect(403, shop, "GET /api/v1/logs/out/records", none());
+    // The right to append to another log does not let a trim raise this one's fence.
+    fails(command(&gateway.cluster, Some(shop), "trim --log in --before 0 --fence 9"), 3, "fence");
+
+    let mut follower = loggos();
+    follower.env_remove("LOGGOS_TOKEN_FILE").env("LOGGOS_TOKEN", shop);
+    let line = format!("read --follow --log in --target {}", gateway.cluster.targets());
+    follower.args(line.split(' ')).stdout(Stdio::piped()).stderr(Stdio::piped());
+    let mut follower = follower.spawn().expect("it starts");
+    follower.stdout.as_mut().expect("a pipe").read_exact(&mut [0]).expect("it follows");
+    let events = gateway.open(shop, "GET /api/v1/logs/in/follow", &none(), "text/event-stream");
+    gateway.run("token withdraw shop read:in");
+    gateway.expect(200, root, "POST /api/v1/logs/in/records", records("later"));
+    let followed = follower.wait_with_output().expect("it ends");
+    assert!(!text(&followed.stdout).contains("later"), "{followed:?}");
+    fails(followed, 3, "may not read");
+    let events = std::io::read_to_string(events.body).expect("it ends");
+    assert!(!events.contains("later"), "{events}");
+    gateway.expect(200, shop, "POST /api/v1/logs/out/records", records("y"));
+
+    for (token, line, exit, words) in [
+        (root, "token withdraw shop read:in", 3, "did not have"),
+        (root, "token grant nobody read:in", 3, "token"),
+        (root, "token grant shop write:in", 2, "must begin with append"),
+        (shop, "token grant shop read:in", 3, "may not"),
+    ] {
+        fails(command(&gateway.cluster, Some(token), line), exit, words);
+    }
+    assert!(gateway.run("audit").contains("withdraw  shop"));
+}
+
+#[test]
 fn s2_tokens_have_scopes_and_prefixes() {
     let gateway = Gateway::start();
     let (root, none) = (&*gateway.root, || Value::Null);

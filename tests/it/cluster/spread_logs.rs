@@ -90,6 +90,11 @@ fn added_group_enforces_tokens_and_their_revocation() {
         assert!(matches!(denied, Err(ClientError::Server { code: ErrorCode::Denied, .. })));
     }
 
+    cluster.command("token grant early append:other").unwrap();
+    early.of_log(other).append(&["granted"]).unwrap();
+    cluster.command("token withdraw early append:other").unwrap();
+    early.of_log(other).append(&["withdrawn"]).unwrap_err();
+
     cluster.command("token revoke early").unwrap();
     early.of_log(own).append(&["too late"]).unwrap_err();
     assert_eq!(admin.of_log(own).tail(ReadLevel::ReadIndex).unwrap().0, 1);

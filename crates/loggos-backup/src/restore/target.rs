@@ -13,7 +13,7 @@ use loggos_base::{AppendConditions, FenceToken, GroupId, LogConfig, LogId, Posit
 use loggos_client::blocking::Client;
 use loggos_client::compaction::CompactedLog;
 use loggos_client::kv::DEFAULT_SPACE;
-use loggos_client::{AsRecord, ChangeOptions, LogStatus, MemberChange, ReadLevel, Token};
+use loggos_client::{AsRecord, ChangeOptions, LogStatus, MemberChange, ReadLevel};
 use loggos_kafka::groups::rewind_offsets;
 use loggos_protocol::internal_logs::{RESTORE_MARKER, S2_CATALOG, is_internal};
 use loggos_protocol::transaction::{self, TransactionChange};
@@ -31,7 +31,7 @@ use super::{ENDLESS_LAG_MS, KAFKA_CATALOG, KAFKA_GROUPS_PREFIX};
 use crate::error::BackupError;
 use crate::keys::{advance_unused_default, compare_space, restore_space, set_revision_floor};
 use crate::runs::{Run, expanded, is_misdated};
-use crate::tokens::SavedToken;
+use crate::tokens::{self, SavedToken};
 
 /// The feature level at which a group holds more than 65,536 logs.
 const MANY_LOGS_FEATURE_LEVEL: u16 = 1;
@@ -451,10 +451,12 @@ impl RestoreTarget {
         if tokens.is_empty() {
             return Ok(());
         }
-        self.raise_feature_level(Token::FEATURE_LEVEL)?;
-        for group in &mut self.groups[..usize::from(self.client.group_count()?)] {
-            for SavedToken(stored) in tokens {
-                group.push(&Command::new(CommandKind::CreateToken, LogId(0), &stored.encode()))?;
+        self.raise_feature_level(tokens::feature_level(tokens))?;
+        let homes = &mut self.groups[..usize::from(self.client.group_count()?)];
+        for (index, group) in homes.iter_mut().enumerate() {
+            for SavedToken(record) in tokens {
+                let block = if index == 0 { record.encode() } else { record.stored.encode() };
+                group.push(&Command::new(CommandKind::CreateToken, LogId(0), &block))?;
             }
             group.send()?;
         }
@@ -471,8 +473,8 @@ impl RestoreTarget {
             return Ok(());
         }
         let found = self.client.block_on(async |client| client.export_tokens().await)?;
-        match tokens.iter().find(|SavedToken(stored)| !found.contains(stored)) {
-            Some(SavedToken(other)) => Err(missing(other.token.name.clone())),
+        match tokens.iter().find(|SavedToken(record)| !found.contains(&record.stored)) {
+            Some(SavedToken(other)) => Err(missing(other.stored.token.name.clone())),
             None => Ok(()),
         }
     }

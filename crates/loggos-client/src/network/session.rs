@@ -128,6 +128,7 @@ impl Operation {
                 **asked,
                 MailRequest::CreateSpread(_)
                     | MailRequest::CreateToken(..)
+                    | MailRequest::EditToken(_)
                     | MailRequest::Subscribe(_)
             );
         }

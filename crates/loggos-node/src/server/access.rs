@@ -82,8 +82,9 @@ impl AccessOptions {
         tokens: &Tokens,
         now_ms: u64,
     ) -> Option<Principal> {
-        let hash = hash_secret(secret);
-        if self.root.contains(&hash) {
+        let hash = secret.known_hash().unwrap_or_else(|| hash_secret(secret));
+        // Nobody can vouch for the root token.
+        if self.root.contains(&hash) && secret.known_hash().is_none() {
             return Some(Principal::Root);
         }
         tokens.find(&hash).filter(|id| tokens.valid(*id, now_ms).is_some()).map(Principal::Token)
@@ -103,12 +104,12 @@ pub(super) fn check_log(
     logs: &Logs,
     log: LogId,
 ) -> Result<(), RequestError> {
-    let sees = logs.name(log).is_none_or(|name| token.sees(name));
+    let name = logs.name(log);
     match action {
-        Some(action) if !sees || !token.has(action) => {
+        Some(action) if !name.map_or(token.has(action), |name| token.permits(action, name)) => {
             Err(denied(token, &format!("{} this log", action.name())))
         }
-        None if !sees => Err(denied(token, "use this log")),
+        None if name.is_some_and(|name| !token.sees(name)) => Err(denied(token, "use this log")),
         _ => Ok(()),
     }
 }

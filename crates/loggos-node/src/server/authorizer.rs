@@ -1,29 +1,36 @@
 //! Access tokens in the server: identifies each connection's principal, decides when the connection
 //! must close, handles token management requests, and produces audit records.
 //!
-//! Owned by the [`super::Server`]. Guarantee: after this replica has applied a revocation, it sends
-//! nothing more to that token's connections. So its holders get no record from a later slot, even
-//! from a replica that is far behind or cut off.
+//! Owned by the [`super::Server`]. Guarantee: after this replica has applied a revocation or a
+//! withdrawal, it sends nothing more on that token's existing connections. So its holders get no
+//! record from a later slot, even from a replica that is far behind or cut off.
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
-use loggos_base::{AccessRequest, Action, Instant, LogId, Secret, Token, TokenId};
+use loggos_base::{AccessRequest, Action, GroupId, Instant, LogId, Secret, Token, TokenId};
 use loggos_io::{ConnId, Net};
-use loggos_state::{Command, CommandKind, StoredToken};
+use loggos_protocol::Rule;
+use loggos_protocol::token_records::{EditCommand, TokenRecord};
+use loggos_state::{Command, CommandKind, StoredToken, TokensVersion};
 use serde_json::{Value, json};
 
 use super::access::{AccessOptions, hash_secret};
 use super::accounts::Principal;
+use super::append_checks::check_level;
 use super::audit_log::{AuditEntry, AuditLog, prepares_new_group};
 use super::client_hello::ClientHello;
 use super::clients::Clients;
 use super::commands::invalid_argument;
 use super::error::RequestError;
+use super::verifiers;
 use crate::node::{Node, RequestHandle};
 use crate::wire::{ErrorCode, Request};
 
 /// The maximum number of tokens in one reply.
 const TOKENS_LISTED_MAX: usize = 256;
+
+const ADDED_GROUP: &str = "an added group gets its tokens from group 0";
 
 /// The client of a request that is audited.
 #[derive(Clone, Copy, Debug)]
@@ -41,7 +48,9 @@ pub(super) struct Authorizer {
     /// This host's time of day at the beginning of the turn.
     now_ms: u64,
     /// The version of the token table against which the connections were last checked.
-    checked: (TokenId, usize),
+    checked: TokensVersion,
+    /// The log patterns and rules of each connected token, as of that check.
+    scopes: BTreeMap<TokenId, Vec<String>>,
     /// A lower bound on the time at which any connected client's token expires.
     next_expiry_ms: u64,
 }
@@ -49,7 +58,8 @@ pub(super) struct Authorizer {
 impl Authorizer {
     pub(super) fn new(options: AccessOptions, node: &Node) -> Authorizer {
         let (audit_log, checked) = (AuditLog::new(node), node.machine().tokens().version());
-        Authorizer { options, audit_log, now_ms: 0, checked, next_expiry_ms: u64::MAX }
+        let scopes = BTreeMap::new();
+        Authorizer { options, audit_log, now_ms: 0, checked, scopes, next_expiry_ms: u64::MAX }
     }
 
     pub(super) fn options(&self) -> &AccessOptions {
@@ -63,15 +73,15 @@ impl Authorizer {
     /// The principal that a client has proved to be. A secret takes precedence over a certificate,
     /// even if it is invalid.
     pub(super) fn authenticate(&self, node: &Node, client: &ClientHello) -> Option<Principal> {
-        let subject = match &client.hello.token {
-            None => client.origin.subject.as_deref()?,
-            Some(secret) => match secret.certificate_subject() {
+        let stand_in = match &client.hello.token {
+            None => Secret::of_certificate(client.origin.subject.as_deref()?).ok()?,
+            Some(secret) => match secret.stand_in() {
                 None => return self.identify(node, secret),
-                Some(subject) if self.is_admin(node, &secret.voucher()?) => subject,
+                Some(stand_in) if self.is_admin(node, &secret.voucher()?) => stand_in,
                 Some(_) => return None,
             },
         };
-        self.identify(node, &Secret::of_certificate(subject).ok()?)
+        self.identify(node, &stand_in)
     }
 
     fn is_admin(&self, node: &Node, secret: &Secret) -> bool {
@@ -80,7 +90,7 @@ impl Authorizer {
     }
 
     /// Returns the principal that owns `secret`. This is not authentication: it also matches
-    /// secrets derived from certificate subjects, which anyone can compute.
+    /// secrets derived from certificate subjects or hashes, which anyone can compute.
     fn identify(&self, node: &Node, secret: &Secret) -> Option<Principal> {
         self.options.identify(secret, node.machine().tokens(), self.now_ms)
     }
@@ -102,8 +112,9 @@ impl Authorizer {
             .ok_or_else(RequestError::unauthenticated)
     }
 
-    /// Tracks the expiry of a token that has just been used to connect.
-    pub(super) fn watch(&mut self, token: &Token) {
+    /// Tracks the expiry and the scope of a token that has just been used to connect.
+    pub(super) fn watch(&mut self, principal: Principal, token: &Token) {
+        self.scopes.entry(principal.token()).or_insert_with(|| token.logs.clone());
         self.next_expiry_ms = self.next_expiry_ms.min(token.expires_ms.unwrap_or(u64::MAX));
     }
 
@@ -113,8 +124,8 @@ impl Authorizer {
         node.machine().tokens().version() != self.checked || self.next_expiry_ms <= self.now_ms
     }
 
-    /// Closes the connections whose token has been revoked or has expired, and returns them. Their
-    /// clients learn why at the next handshake.
+    /// Closes the connections whose token has been revoked, has expired or has lost a permission,
+    /// and returns them. Their clients learn why when they reconnect and repeat their requests.
     pub(super) fn close_invalid<N: Net>(
         &mut self,
         net: &mut N,
@@ -123,11 +134,15 @@ impl Authorizer {
     ) -> Vec<ConnId> {
         let version = node.machine().tokens().version();
         (self.checked, self.next_expiry_ms) = (version, u64::MAX);
-        let mut invalid = Vec::new();
+        let (scopes, mut invalid) = (std::mem::take(&mut self.scopes), Vec::new());
         for principal in clients.accounts().principals() {
+            let had = scopes.get(&principal.token()).map_or(&[][..], Vec::as_slice);
             match self.token_of(node, principal) {
-                Ok(token) => token.into_iter().for_each(|token| self.watch(token)),
-                Err(_) => invalid.extend(clients.accounts().conns_of(principal)),
+                Ok(None) => {}
+                Ok(Some(token)) if had.iter().all(|entry| token.logs.contains(entry)) => {
+                    self.watch(principal, token);
+                }
+                _ => invalid.extend(clients.accounts().conns_of(principal)),
             }
         }
         for conn in &invalid {
@@ -208,8 +223,8 @@ impl Authorizer {
             AccessRequest::Note { by, action, subject } => {
                 let through = self.name_of(node, caller.principal)?;
                 let entry = AuditEntry::new(&action, &subject, json!({"through": through}));
-                let frees_space =
-                    ["trim", "delete", "reconfigure", "revoke"].map(|of| action.starts_with(of));
+                let frees_space = ["trim", "delete", "reconfigure", "revoke", "withdraw"]
+                    .map(|of| action.starts_with(of));
                 let entry = if frees_space.contains(&true) { entry } else { entry.needing_space() };
                 let request = (caller.now, caller.handle);
                 let is_written = self.audit_log.write(node, request, (&by, from), &entry)?;
@@ -217,7 +232,7 @@ impl Authorizer {
                 return if is_written { Ok(()) } else { Err(full) };
             }
             _ if node.options().group.0 > node.identity().group_count => {
-                return Err(invalid_argument("an added group gets its tokens from group 0"));
+                return Err(invalid_argument(ADDED_GROUP));
             }
             // Redirect to the leader, because a follower's feature level may be out of date.
             _ if !keeps_tokens && !node.leads() => return Err(node.gate().not_leader().into()),
@@ -227,13 +242,14 @@ impl Authorizer {
             }
             AccessRequest::Create(token, secret) => {
                 token.validate().map_err(invalid_argument)?;
+                check_level(node, "a token with rules", token.feature_level())?;
                 let mut detail = json!(token);
                 if let Some(subject) = secret.certificate_subject() {
                     detail["certificate_subject"] = subject.into();
                 }
                 let entry = AuditEntry::new("create-token", &token.name, detail);
-                let stored = StoredToken { hash: hash_secret(&secret), token };
-                (CommandKind::CreateToken, stored.encode(), entry.needing_space())
+                let record = new_record(node, token, &secret);
+                (CommandKind::CreateToken, record.encode(), entry.needing_space())
             }
             AccessRequest::Revoke(name) if keeps_tokens => {
                 let entry = AuditEntry::new("revoke-token", &name, Value::Null);
@@ -249,6 +265,28 @@ impl Authorizer {
             CommandKind::CreateToken => Command::create_token(&block, seen),
             _ => Command::new(kind, LogId(0), &block),
         };
+        command.token = caller.principal.token();
+        Ok(node.submit(caller.now, caller.handle, &command)?)
+    }
+
+    /// Submits a change of a token's permissions.
+    pub(super) fn submit_edit(
+        &mut self,
+        node: &mut Node,
+        from: SocketAddr,
+        caller: Caller,
+        asked: &EditCommand,
+    ) -> Result<(), RequestError> {
+        if node.options().group.0 > node.identity().group_count {
+            return Err(invalid_argument(ADDED_GROUP));
+        }
+        let edit = &asked.edit;
+        edit.validate().map_err(invalid_argument)?;
+        let action = if edit.is_grant { "grant" } else { "withdraw" };
+        let entry = AuditEntry::new(action, &edit.name, json!({"logs": edit.entries}));
+        self.write(node, from, caller, &if edit.is_grant { entry.needing_space() } else { entry })?;
+        let block = asked.to_block();
+        let mut command = Command::new(CommandKind::RevokeToken, LogId(0), &block);
         command.token = caller.principal.token();
         Ok(node.submit(caller.now, caller.handle, &command)?)
     }
@@ -274,4 +312,15 @@ impl Authorizer {
             _ => unreachable!("they change something"),
         }
     }
+}
+
+/// Adds SCRAM verifiers to a token that Kafka's clients could use. Tokens that are issued through
+/// S2 get none, so only an administrator can make a node spend time on deriving them.
+fn new_record(node: &Node, token: Token, secret: &Secret) -> TokenRecord {
+    let has_verifiers = node.options().group == GroupId(0)
+        && node.feature_level() >= Rule::FEATURE_LEVEL
+        && token.s2_scope.is_none()
+        && secret.stand_in().is_none();
+    let verifiers = has_verifiers.then(|| Box::new(verifiers::derive(secret)));
+    TokenRecord { stored: StoredToken { hash: hash_secret(secret), token }, verifiers }
 }

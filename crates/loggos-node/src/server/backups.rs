@@ -7,12 +7,13 @@
 use std::ops::Range;
 
 use loggos_base::limits::{RESTORE_AHEAD_MS_MAX, RESTORE_VALUES_MAX};
-use loggos_base::{GroupId, LogConfig, LogId, SessionId, Token, TokenId};
+use loggos_base::{GroupId, LogConfig, LogId, SessionId, TokenId};
 use loggos_io::ConnId;
 use loggos_protocol::RECORD_BYTES_MAX;
 use loggos_protocol::sparse::is_gap;
+use loggos_protocol::token_records::TokenRecord;
 use loggos_protocol::transaction::{ListingPage, is_aborted_gap};
-use loggos_state::{BatchView, Command, CommandKind, StoredToken};
+use loggos_state::{BatchView, Command, CommandKind};
 
 use super::append_checks::{check_append, is_indivisible};
 use super::commands::invalid_argument;
@@ -169,10 +170,9 @@ impl RestoreLimits {
             }
             CommandKind::StartAt => has_log,
             CommandKind::CreateToken => {
-                let stored = StoredToken::decode(command.block);
-                self.feature_level >= Token::FEATURE_LEVEL
-                    && command.conditions.if_tail.is_none()
-                    && stored.is_some_and(|stored| stored.token.validate().is_ok())
+                command.conditions.if_tail.is_none()
+                    && TokenRecord::decode(command.block)
+                        .is_some_and(|record| self.feature_level >= record.feature_level())
             }
             _ => false,
         }

@@ -81,7 +81,11 @@ pub(super) fn outcome_response(
         }
         CommandOutcome::Token(TokenOutcome::Overtaken) => {
             // The retry is answered with the newest token's number.
-            Err(RequestError::new(ErrorCode::Overloaded, "a token was revoked in the meantime"))
+            Err(RequestError::new(ErrorCode::Overloaded, "the tokens have changed in the meantime"))
+        }
+        CommandOutcome::Token(TokenOutcome::TooLarge) => {
+            let text = "a token may have at most 32 plain patterns, 255 entries and 6144 bytes";
+            Err(RequestError::new(ErrorCode::TooLarge, text))
         }
         CommandOutcome::Token(TokenOutcome::Unknown) => Err(RequestError::no_such_token()),
         CommandOutcome::Token(TokenOutcome::Exists) => {

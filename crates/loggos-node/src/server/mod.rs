@@ -34,6 +34,7 @@ mod reply_buffers;
 mod service;
 mod shutdown;
 mod side_effects;
+mod verifiers;
 
 use std::time::Duration;
 

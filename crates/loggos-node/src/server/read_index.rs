@@ -39,6 +39,8 @@ pub(super) enum AwaitingReadIndex {
     Groups { conn: ConnId, request: RequestId },
     /// A list of tokens, or the check of a secret.
     Tokens { conn: ConnId, request: RequestId, asked: AccessRequest },
+    /// The record of the token with this name.
+    Token { conn: ConnId, request: RequestId, name: String },
     /// A request about the tier.
     Tier { conn: ConnId, request: RequestId, asked: Box<TierRequest> },
     /// A request about compaction by key.
@@ -66,6 +68,7 @@ impl AwaitingReadIndex {
             | AwaitingReadIndex::Groups { conn, request }
             | AwaitingReadIndex::Held { conn, request, .. }
             | AwaitingReadIndex::FindLog { conn, request, .. }
+            | AwaitingReadIndex::Token { conn, request, .. }
             | AwaitingReadIndex::Tokens { conn, request, .. }
             | AwaitingReadIndex::Tier { conn, request, .. }
             | AwaitingReadIndex::Compaction { conn, request, .. }

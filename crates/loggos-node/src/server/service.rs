@@ -12,6 +12,7 @@ mod placement;
 mod requests;
 mod spanning_runs;
 mod tier;
+mod tokens;
 mod transactions;
 
 use std::collections::BTreeMap;

@@ -24,23 +24,23 @@ pub(super) fn check_side_effects(
     node: &Node,
     request: &Request<'_>,
 ) -> Result<(), RequestError> {
-    if token.has(Action::Append) || !token.has(Action::Trim) {
+    let appends_wherever_it_trims = token.has(Action::Append) && token.rules().next().is_none();
+    if appends_wherever_it_trims || !token.has(Action::Trim) {
         return Ok(());
     }
+    let only_trims = |log| token.permits(Action::Trim, log) && !token.permits(Action::Append, log);
     let what = match *request {
         Request::Trim { log, fence: Some(fence), .. } => {
             match node.machine().logs().get(log.within_group()) {
                 // Fail, so that the check is repeated: an unapplied slot may create the log.
                 None => return Err(RequestError::no_such_log(log)),
-                Some(log) if fence > log.fence && token.sees(&log.config.name) => {
+                Some(log) if fence > log.fence && only_trims(&log.config.name) => {
                     "raise the fence of this log, which needs `append`"
                 }
                 Some(_) => return Ok(()),
             }
         }
-        Request::ChangeKeys { block, .. }
-            if !token.has(Action::Manage) && compacts_new_space(token, node, block) =>
-        {
+        Request::ChangeKeys { block, .. } if compacts_new_space(token, node, block) => {
             "create this key space, which has no history to compact yet"
         }
         _ => return Ok(()),
@@ -53,6 +53,8 @@ fn compacts_new_space(token: &Token, node: &Node, block: &[u8]) -> bool {
         matches!(request.change, Change::Compact(_))
             && request.validate().is_ok()
             && permits(token, Action::Trim, &request.space)
+            && !permits(token, Action::Append, &request.space)
+            && !permits(token, Action::Manage, &request.space)
             && !node.machine().keys().contains(&request.space)
     })
 }

@@ -48,6 +48,8 @@ pub enum PlacementReply {
     Groups(Vec<GroupId>),
     /// The number of the group's newest access token.
     LastToken(u64),
+    /// The encoded record of an access token, or nothing if there is no such token.
+    Token(Vec<u8>),
 }
 
 /// Gives a reply's JSON a fixed prefix.

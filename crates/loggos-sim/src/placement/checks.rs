@@ -21,7 +21,8 @@ use loggos_log::{ReplicaStage, StoredReplica};
 use loggos_node::node::{AppliedSlot, Node};
 use loggos_protocol::mail::MailRequest;
 use loggos_protocol::placement::{ClusterMap, Founder, GroupPlacement, GroupStage, MoveReason};
-use loggos_state::{BatchView, CommandKind, StateMachine, StoredToken, configuration_of};
+use loggos_protocol::token_records::TokenRecord;
+use loggos_state::{BatchView, CommandKind, StateMachine, configuration_of};
 
 use self::names::Names;
 pub(super) use self::tokens::TokenStage;
@@ -210,7 +211,9 @@ impl Checker {
     fn on_commands(&mut self, value: &[u8]) -> bool {
         let Ok(batch) = BatchView::parse(value) else { return false };
         let creations = batch.commands().filter(|command| command.kind == CommandKind::CreateToken);
-        for stored in creations.filter_map(|command| StoredToken::decode(command.block)) {
+        for TokenRecord { stored, .. } in
+            creations.filter_map(|command| TokenRecord::decode(command.block))
+        {
             if self.tokens.has_revocation_begun(&stored.token.name) {
                 self.journal.note(Count::TokenRecreated, stored.token.name);
             }

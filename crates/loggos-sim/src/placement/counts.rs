@@ -53,6 +53,7 @@ named! {
         Listed = "listing checked",
         BackedUp = "backup checked",
         TokenUsed = "append with a new token acknowledged",
+        RuleWithdrawn = "token's rule withdrawn",
         TokenRevoked = "token revoked",
         TokenRecreated = "token's creation repeated after its revocation began",
         HintChecked = "leader hint checked",

@@ -1,10 +1,11 @@
 //! Several groups' state machines, with the test as their courier.
 
 use loggos_base::{Action, BlockPool, Position, Token, TokenId};
+use loggos_protocol::token_records::EditCommand;
 
 use super::outboxes::MESSAGES_MAX;
 use super::*;
-use crate::tokens::TOKENS_MAX;
+use crate::tokens::{StoredToken, TOKENS_MAX};
 use crate::{AppendRejection, BatchBuilder, Command, CommandKind, StateEncoding, StateMachine};
 
 const HOME: GroupId = GroupId(0);
@@ -207,6 +208,27 @@ fn full_outbox_refuses_creations_but_not_revocations() {
 }
 
 #[test]
+fn edits_reach_the_subscribers_and_a_full_outbox_refuses_only_grants() {
+    let mut cluster = Cluster::new();
+    let edit = |cluster: &mut Cluster, is_grant, entry: &str| {
+        let edit = TokenEdit { name: "t1".into(), is_grant, entries: vec![entry.into()] };
+        let block = EditCommand { seen: cluster.group(HOME).tokens().last().0, edit }.to_block();
+        cluster.apply(HOME, CommandKind::RevokeToken, &block)
+    };
+    edit(&mut cluster, true, "read:a");
+    edit(&mut cluster, true, "read:b");
+    cluster.create_many(MESSAGES_MAX, &[FIRST]);
+    assert_eq!(edit(&mut cluster, true, "read:c"), CommandOutcome::Mail(MailOutcome::Full(FIRST)));
+    assert_eq!(edit(&mut cluster, false, "read:a"), CommandOutcome::Token(TokenOutcome::Done));
+    let parcel = cluster.delivery(HOME, SECOND, true);
+    cluster.change(SECOND, parcel);
+    for group in [HOME, SECOND] {
+        let token = &cluster.group(group).tokens().record("t1").unwrap().stored.token;
+        assert_eq!(Vec::from_iter(token.rules().map(|rule| rule.pattern)), ["b"], "{group}");
+    }
+}
+
+#[test]
 fn token_may_only_create_its_own_logs() {
     let mut cluster = Cluster::new();
     let create = |name: &str| MailChange::Create(LogConfig::named(name), vec![FIRST]);
@@ -227,9 +249,9 @@ fn eviction_of_an_expired_token_is_forwarded() {
     for number in 0..TOKENS_MAX {
         let mut stored = token(number);
         stored.token.expires_ms = (number == 7).then_some(5);
-        tokens.create(stored, 0);
+        tokens.create(stored.into(), 0);
     }
-    mail.create_token(&mut tokens, token(TOKENS_MAX), 5);
+    mail.create_token(&mut tokens, token(TOKENS_MAX).into(), 5);
     assert_eq!(mail.outboxes.parcel(HOME, FIRST).messages[1], Message::RevokeToken("t7".into()));
 }
 

@@ -381,7 +381,7 @@ impl Server {
         self.clients.reply_to_handshake(io, conn, &reply);
         if let HelloReply::Welcome(_) = reply {
             self.clients.promote(conn, principal, &quota);
-            token.into_iter().for_each(|token| self.authorizer.watch(token));
+            token.into_iter().for_each(|token| self.authorizer.watch(principal, token));
         }
     }
 

@@ -7,8 +7,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use loggos_base::{AccessRequest, Action, GroupId, Instant, LogId, TokenId};
+use loggos_base::{Action, GroupId, Instant, LogId, TokenId};
 use loggos_io::{ConnId, Io};
+use loggos_protocol::Rule;
 use loggos_protocol::kv::Encoded;
 use loggos_protocol::mail::{MailChange, MailCommand, MailRequest, Message, Postmark};
 use loggos_protocol::placement::{FEATURE_LEVEL, GroupPlacement, GroupStage, PlacementReply};
@@ -157,9 +158,12 @@ impl Server {
         if let Some(token) = self.authorizer.token_of(&self.node, caller.principal)? {
             match asked {
                 MailRequest::ListGroups | MailRequest::CreateSpread(_) => {}
-                MailRequest::CreateToken(..) if token.has(Action::Admin) => {}
-                MailRequest::CreateToken(..) => {
-                    return Err(denied(token, "administer the cluster"));
+                MailRequest::CreateToken(..)
+                | MailRequest::EditToken(_)
+                | MailRequest::FindToken(_) => {
+                    if !token.has(Action::Admin) {
+                        return Err(denied(token, "administer the cluster"));
+                    }
                 }
                 _ => return Err(denied(token, "act for a group, which needs the root token")),
             }
@@ -167,6 +171,11 @@ impl Server {
         match asked {
             MailRequest::CreateToken(seen, creation) => {
                 self.create_token(caller, TokenId(seen), *creation)?;
+            }
+            MailRequest::EditToken(command) => self.edit_token(caller, &command)?,
+            MailRequest::FindToken(name) => {
+                let waiting = AwaitingReadIndex::Token { conn, request, name };
+                self.await_read_index(io, ReadLevel::Lease, waiting);
             }
             MailRequest::CreateSpread(config) => self.create_spread_log(caller, config)?,
             MailRequest::ListGroups => {
@@ -186,22 +195,6 @@ impl Server {
         Ok(())
     }
 
-    fn create_token(
-        &mut self,
-        caller: Caller,
-        seen: TokenId,
-        creation: AccessRequest,
-    ) -> Result<(), RequestError> {
-        check_level(&self.node, "creating a token conditionally", FEATURE_LEVEL)?;
-        let tokens = self.node.machine().tokens();
-        if tokens.has_revoked_after(seen) {
-            self.respond_placement(caller.handle, PlacementReply::LastToken(tokens.last().0));
-            return Ok(());
-        }
-        let from = self.clients.address(caller.handle.conn);
-        self.authorizer.submit(&mut self.node, from, caller, creation, Some(seen))
-    }
-
     fn propose_mail(&mut self, caller: Caller, asked: MailRequest) -> Result<(), RequestError> {
         let transactions_level = self.limits.transactions_feature_level;
         check_level(&self.node, "mail between groups", FEATURE_LEVEL.min(transactions_level))?;
@@ -210,6 +203,9 @@ impl Server {
             MailRequest::Deliver(era, parcel) if era == own.era && own.group != own.control => {
                 if parcel.messages.iter().any(|sent| matches!(sent, Message::Transaction(_))) {
                     check_level(&self.node, "a transaction", transactions_level)?;
+                }
+                if parcel.messages.iter().any(Message::has_rules) {
+                    check_level(&self.node, "a token with rules", Rule::FEATURE_LEVEL)?;
                 }
                 (Proposal::Delivery { from: parcel.from }, MailChange::Receive(parcel, true))
             }

@@ -579,6 +579,9 @@ impl Server {
             AwaitingReadIndex::Guests { logs, .. } => {
                 self.describe_guests(RequestHandle { conn, request: request.0 }, &logs)
             }
+            AwaitingReadIndex::Token { name, .. } => {
+                self.describe_token(RequestHandle { conn, request: request.0 }, &name)
+            }
             AwaitingReadIndex::Groups { .. } => {
                 self.list_groups(RequestHandle { conn, request: request.0 })
             }

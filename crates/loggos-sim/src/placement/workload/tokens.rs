@@ -1,4 +1,5 @@
-//! An administrator who creates access tokens, and revokes them while their holders append.
+//! An administrator who creates access tokens, changes their rules, and revokes them while their
+//! holders append.
 
 use std::time::Duration;
 
@@ -31,10 +32,16 @@ pub(super) async fn create_and_revoke(
 ) -> Result<(), Violation> {
     let Some(root) = admin.shared.borrow().plan.root_token() else { return Ok(()) };
     let name = format!("token-{:x}", rng.next_u64());
-    let (actions, logs) = (vec![Action::Append], vec!["*".to_owned()]);
-    let token = Token { name: name.clone(), actions, logs, ..Token::default() };
+    let (has_rule, rule) = (rng.next_u64() & 1 == 0, ["append:*".to_owned()]);
+    let mut token = Token { name: name.clone(), ..Token::default() };
+    if !has_rule {
+        (token.actions, token.logs) = (vec![Action::Append], vec!["*".to_owned()]);
+    }
     retry("create a token", || admin.client.create_certificate_token(&token, &name)).await?;
     admin.checker().tokens.set_stage(&name, TokenStage::Created)?;
+    if has_rule {
+        retry("grant a rule", || admin.client.grant(&name, &rule)).await?;
+    }
     sleep(lifetime).await;
 
     let secret = Secret::of_certificate(&name).expect("the subject is valid").vouched_by(&root);
@@ -46,6 +53,16 @@ pub(super) async fn create_and_revoke(
     let [before, during, after] = [(); 3].map(|()| rng.next_u64().to_le_bytes().to_vec());
     if holder.append(before).await? {
         admin.count(Count::TokenUsed);
+    }
+
+    if has_rule {
+        retry("withdraw a rule", || admin.client.withdraw(&name, &rule)).await?;
+        admin.checker().journal.note(Count::RuleWithdrawn, &name);
+        // A delayed copy of the grant may arrive in the meantime.
+        sleep(millis(rng, 0, 1000)).await;
+        let is_stored = holder.append(rng.next_u64().to_le_bytes().to_vec()).await?;
+        ensure!(!is_stored, "tokens", "{name} appends to log {log} after a withdrawal");
+        retry("grant a rule again", || admin.client.grant(&name, &rule)).await?;
     }
 
     admin.checker().tokens.set_stage(&name, TokenStage::Revoking)?;
