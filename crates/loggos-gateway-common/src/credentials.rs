@@ -7,10 +7,22 @@ use std::time::Duration;
 
 use loggos_client::meters::Meters;
 use loggos_client::{Client, ClientError, ClientOptions, Quota, Secret, Token};
+use loggos_protocol::token_records::TokenRecord;
 use tokio::sync::Semaphore;
 
 /// The delay before an unknown secret is rejected, which slows down guessing.
 pub const REFUSAL_DELAY: Duration = Duration::from_millis(250);
+
+/// What has become of a [`Credential`] since it was looked up.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Validity {
+    /// Nothing has changed.
+    Valid,
+    /// The token has other permissions, so its client needs a new credential.
+    Changed,
+    /// The token has expired or was revoked, or the certificate's subject has another token.
+    Invalid,
+}
 
 /// An access token that was valid when it was looked up, and the secret that a client presented.
 #[derive(Debug)]
@@ -37,20 +49,28 @@ impl Credential {
         ClientOptions { token, ..gateway.clone() }
     }
 
+    /// The secret that the client presented, unless the gateway requires no token.
+    pub fn secret(&self) -> Option<&Secret> {
+        self.secret.as_ref()
+    }
+
     /// Whether the token can expire or be revoked.
     pub fn is_revocable(&self) -> bool {
         self.secret.is_some() && self.token.name != Token::ROOT_NAME
     }
 
-    /// Asks the cluster whether the secret still maps to this token. The token may have expired or
-    /// been revoked, or a certificate's subject may have been bound to another token.
-    pub async fn is_valid(
+    /// Asks the cluster whether the secret still maps to this token.
+    pub async fn validity(
         &self,
         gateway: &Client,
         is_linearizable: bool,
-    ) -> Result<bool, ClientError> {
-        let Some(secret) = &self.secret else { return Ok(true) };
-        Ok(gateway.check_token(secret, is_linearizable).await?.as_ref() == Some(&self.token))
+    ) -> Result<Validity, ClientError> {
+        let Some(secret) = &self.secret else { return Ok(Validity::Valid) };
+        Ok(match gateway.check_token(secret, is_linearizable).await? {
+            Some(token) if token == self.token => Validity::Valid,
+            Some(token) if token.name == self.token.name => Validity::Changed,
+            _ => Validity::Invalid,
+        })
     }
 }
 
@@ -63,6 +83,16 @@ impl Lookups {
     /// Creates a limiter that allows `concurrent_max` lookups at a time. Further lookups wait.
     pub fn new(concurrent_max: usize) -> Lookups {
         Lookups(Semaphore::new(concurrent_max))
+    }
+
+    /// Looks up the access token with this name, with its hash and its SCRAM verifiers.
+    pub async fn record_of(
+        &self,
+        gateway: &Client,
+        name: &str,
+    ) -> Result<Option<TokenRecord>, ClientError> {
+        let _turn = self.0.acquire().await;
+        gateway.token_record(name).await
     }
 
     /// Looks up the access token for a secret or a certificate's subject. Returns `None` if there

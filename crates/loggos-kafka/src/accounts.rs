@@ -9,6 +9,8 @@ use loggos_client::{Client, ClientError, Compression, Quota, Secret, Token};
 use loggos_gateway_common::credentials::{Credential, Lookups, REFUSAL_DELAY};
 use loggos_gateway_common::metrics::METRICS;
 use loggos_protocol::GROUPS_MAX;
+use loggos_protocol::token_records::Verifiers;
+use ring::digest::{SHA256, digest};
 use tokio::sync::{OnceCell, Semaphore};
 use tokio::time::{Instant, sleep, sleep_until};
 
@@ -127,7 +129,8 @@ pub(crate) struct Accounts {
     client: Client,
     /// The account of all clients, if the gateway requires no token.
     open: Option<Arc<Account>>,
-    by_secret: Mutex<HashMap<Secret, Arc<Account>>>,
+    /// By the hash of the secret, so that logins by PLAIN and by SCRAM share their quotas.
+    by_hash: Mutex<HashMap<[u8; 32], Arc<Account>>>,
     lookups: Lookups,
     quota: Quota,
     budgets: Budgets,
@@ -139,7 +142,21 @@ impl Accounts {
         let open = || Arc::new(Account::new(Token::root(), None, quota, budgets.clone()));
         let open = options.client.token.is_none().then(open);
         let lookups = Lookups::new(LOOKUPS_MAX);
-        Accounts { client, open, by_secret: Mutex::default(), lookups, quota, budgets }
+        Accounts { client, open, by_hash: Mutex::default(), lookups, quota, budgets }
+    }
+
+    /// Returns the SCRAM verifiers of the token with this name. A client that passes them may use
+    /// the returned stand-in for its secret.
+    pub(crate) async fn verifiers(
+        &self,
+        name: &str,
+    ) -> Result<Option<(Secret, Verifiers)>, ClientError> {
+        let named = Token { name: name.to_owned(), ..Token::default() };
+        if named.validate().is_err() {
+            return Ok(None);
+        }
+        let record = self.lookups.record_of(&self.client, name).await?;
+        Ok(record.and_then(|it| Some((Secret::of_hash(it.stored.hash), *it.verifiers?))))
     }
 
     /// Returns the account that `secret` gives access to, if any.
@@ -152,16 +169,24 @@ impl Accounts {
             sleep(REFUSAL_DELAY).await;
             return Ok(None);
         };
-        let mut known = self.by_secret.lock().unwrap_or_else(PoisonError::into_inner);
-        // Compare the tokens, because a certificate's subject may have been bound to another token
-        // since the account was cached.
-        if let Some(account) = known.get(&secret).filter(|account| *account.token() == token) {
+        let hash = secret.known_hash().unwrap_or_else(|| {
+            *digest(&SHA256, secret.expose().as_bytes()).as_ref().first_chunk().expect("32 bytes")
+        });
+        let mut known = self.by_hash.lock().unwrap_or_else(PoisonError::into_inner);
+        // Compare the tokens, because the permissions may have changed since the account was
+        // cached, or a certificate's subject may have been bound to another token.
+        if let Some(account) = known.get(&hash).filter(|account| *account.token() == token) {
             return Ok(Some(account.clone()));
         }
         if known.len() >= ACCOUNTS_KEPT_MAX {
             known.retain(|_, account| Arc::strong_count(account) > 1);
         }
-        let account = Account::new(token, Some(secret.clone()), self.quota, self.budgets.share());
-        Ok(Some(known.entry(secret).insert_entry(Arc::new(account)).get().clone()))
+        let mut account = Account::new(token, Some(secret), self.quota, self.budgets.share());
+        // The connections from before a change of permissions stay open, and still count.
+        if let Some(old) = known.get(&hash).filter(|old| old.token().quota == account.token().quota)
+        {
+            account.connections = old.connections.clone();
+        }
+        Ok(Some(known.entry(hash).insert_entry(Arc::new(account)).get().clone()))
     }
 }

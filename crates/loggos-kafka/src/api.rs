@@ -1,5 +1,6 @@
 //! The supported requests and their versions, and the headers of requests and responses.
 
+mod acls;
 mod add_offsets_to_txn;
 mod add_partitions_to_txn;
 mod admin;
@@ -12,7 +13,6 @@ mod create_topics;
 mod delete_groups;
 mod delete_records;
 mod delete_topics;
-mod describe_acls;
 mod describe_cluster;
 mod describe_configs;
 mod describe_groups;
@@ -65,8 +65,8 @@ pub(crate) use fetch::{Fetch, Rotation};
 pub(crate) use first_batches::FirstBatches;
 pub(crate) use list_offsets::search::Search;
 pub(crate) use produce::{Produce, RefusedPartitions, StartedProduce};
-pub(crate) use sasl::{SaslAuthenticate, SaslHandshake};
-pub(crate) use topic_changes::Changes;
+pub(crate) use sasl::{Mechanism, SaslAuthenticate, SaslHandshake};
+pub(crate) use topic_changes::{Change, Changes};
 pub(crate) use topic_lookup::TopicKey;
 
 /// Used as the first flexible version of a request that never uses the flexible encoding.
@@ -146,7 +146,9 @@ apis! {
     AddOffsetsToTxn = 25, 0..=4, 3, add_offsets_to_txn::AddOffsetsToTxn;
     EndTxn = 26, 0..=5, 3, end_txn::EndTxn;
     TxnOffsetCommit = 28, 0..=5, 3, txn_offset_commit::TxnOffsetCommit;
-    DescribeAcls = 29, 0..=3, 2, describe_acls::DescribeAcls;
+    DescribeAcls = 29, 0..=3, 2, acls::DescribeAcls;
+    CreateAcls = 30, 0..=3, 2, acls::CreateAcls;
+    DeleteAcls = 31, 0..=3, 2, acls::DeleteAcls;
     DescribeConfigs = 32, 0..=4, 4, describe_configs::DescribeConfigs;
     AlterConfigs = 33, 0..=2, 2, alter_configs::AlterConfigs;
     DescribeLogDirs = 35, 0..=4, 2, describe_log_dirs::DescribeLogDirs;
@@ -182,6 +184,8 @@ impl Key {
                 | DeleteRecords
                 | AlterConfigs
                 | IncrementalAlterConfigs
+                | CreateAcls
+                | DeleteAcls
         ) || self.changes_transaction()
     }
 

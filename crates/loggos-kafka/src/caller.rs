@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use loggos_client::{Action, Client, ClientError, ErrorCode, LogId};
+use loggos_client::{Action, Client, ClientError, ErrorCode, LogId, Permission};
 
 use crate::accounts::Account;
 use crate::app::App;
@@ -28,8 +28,23 @@ pub(crate) struct Caller {
 }
 
 impl Caller {
+    /// Takes on the token's current permissions. Returns `false` if the token is no longer valid.
+    pub(crate) async fn renew_account(&mut self) -> Result<bool, ClientError> {
+        let found = self.app.accounts.find(self.account.credential.secret().cloned()).await?;
+        let Some(account) = found.filter(|new| new.token().name == self.account.token().name)
+        else {
+            return Ok(false);
+        };
+        (self.client, self.account) = (account.client(&self.app.options).await?, account);
+        Ok(true)
+    }
+
     pub(crate) fn permits(&self, action: Action, log: &str) -> bool {
         self.account.token().permits(action, log)
+    }
+
+    pub(crate) fn allows(&self, permission: Permission, log: &str) -> bool {
+        self.account.token().allows(permission, log)
     }
 
     pub(crate) fn sees(&self, log: &str) -> bool {
@@ -61,7 +76,7 @@ impl Caller {
         let token = self.account.token();
         if !token.has(Action::Admin) {
             let log = log_name(topic, index);
-            if !token.sees(&log) || action.is_some_and(|action| !token.has(action)) {
+            if !action.map_or_else(|| token.sees(&log), |action| token.permits(action, &log)) {
                 let action = action.map_or("any action", Action::name);
                 let why = format!("the token `{}` does not permit {action} on {log}", token.name);
                 return Err(Code::TopicAuthorizationFailed.because(why));

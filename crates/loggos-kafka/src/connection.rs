@@ -12,6 +12,8 @@ mod backlog;
 mod frames;
 mod login;
 mod responses;
+mod sasl;
+mod scram;
 mod stream;
 mod tls;
 
@@ -22,6 +24,7 @@ use std::time::Duration;
 use backlog::Backlog;
 use frames::{Closed, FrameReader};
 use futures_util::FutureExt;
+use loggos_gateway_common::credentials::Validity;
 use loggos_gateway_common::metrics::METRICS;
 use loggos_gateway_common::pauses::SETTLING_TIME;
 use responses::{Response, Responses};
@@ -34,6 +37,8 @@ use crate::app::App;
 use crate::budget::{Reservation, SHARE_BYTES};
 use crate::caller::Caller;
 
+pub(crate) use scram::Hash;
+
 /// Idle connections are closed after this time, which is Kafka's default. Java's client closes them
 /// a minute earlier.
 const IDLE_TIME_MAX: Duration = Duration::from_secs(600);
@@ -41,7 +46,7 @@ const IDLE_TIME_MAX: Duration = Duration::from_secs(600);
 const LOGIN_GRACE: Duration = Duration::from_secs(2);
 /// How often Produce and Fetch revalidate the access token. This suffices because the nodes check
 /// the token on every append and read.
-const TOKEN_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+pub(crate) const TOKEN_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const SMALL_RESPONSE_BYTES_MAX: usize = 32 * 1024;
 /// How long a response waits for memory. This is long enough for a stalled client that holds the
 /// memory to be disconnected.
@@ -190,12 +195,21 @@ impl Connection {
         if is_recent && matches!(key, Key::Produce | Key::Fetch) {
             return Ok(());
         }
-        if !Box::pin(self.caller.account.credential.is_valid(&self.caller.app.client, true)).await?
-        {
-            return Err(Closed::because("its token was revoked or has expired"));
-        }
-        self.checked_at = Some(Instant::now());
-        Ok(())
+        let (asked_at, Caller { account, app, .. }) = (Instant::now(), &self.caller);
+        let is_valid = match Box::pin(account.credential.validity(&app.client, true)).await? {
+            Validity::Valid => true,
+            Validity::Changed => {
+                // The new account has another client, whose appends must not overtake earlier ones.
+                self.responses.drained().await;
+                self.rotation = Rotation::default();
+                Box::pin(self.caller.renew_account()).await?
+            }
+            Validity::Invalid => false,
+        };
+        self.checked_at = Some(asked_at);
+        is_valid
+            .then_some(())
+            .ok_or_else(|| Closed::because("its token was revoked or has expired"))
     }
 
     async fn produce(

@@ -6,7 +6,7 @@ use std::error::Error;
 use loggos_client::{Client, LogStatus, Secret};
 use serde::Serialize;
 
-use crate::api::{Changes, Search, TopicKey};
+use crate::api::{Change, Changes, Search, TopicKey};
 use crate::error::Code;
 use crate::groups::{Offset, OffsetsByTopic, seek};
 use crate::settings::{self, Edit, OF_TOPICS, Operation};
@@ -115,7 +115,7 @@ impl Operator {
             Ok(())
         };
         self.audit("alter-topic", name).await?;
-        Ok(Changes::of_operator(&self.topics).alter("alter-topic", name, edit).await?)
+        Ok(Changes::of_operator(&self.topics).alter(Change::Configure, name, edit).await?)
     }
 
     /// The topics with the policy `compact` that are not cleaned yet.
@@ -133,7 +133,7 @@ impl Operator {
             Ok(())
         };
         for name in names {
-            Changes::of_operator(&self.topics).alter("alter-topic", name, edit).await?;
+            Changes::of_operator(&self.topics).alter(Change::Configure, name, edit).await?;
         }
         Ok(())
     }

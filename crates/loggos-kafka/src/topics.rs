@@ -147,17 +147,19 @@ impl Topics {
             (&settings::CLEANUP_POLICY, "delete"),
         ];
         limits.retain(|(limit, _)| defaults.is_set(limit) && !topic.settings.is_set(limit));
-        if !limits.is_empty() {
-            let prefix = log_prefix(&topic.name);
-            let logs = read_logs(&self.client, &prefix, topic.partitions as usize).await?;
-            if logs.values().any(|log| log.name.starts_with(&prefix) && log.first < log.tail) {
-                topic
-                    .settings
-                    .0
-                    .extend(limits.iter().map(|&(limit, value)| (limit.name.into(), value.into())));
-            }
+        if !limits.is_empty() && self.would_adopt_records(&topic).await? {
+            topic
+                .settings
+                .0
+                .extend(limits.iter().map(|&(limit, value)| (limit.name.into(), value.into())));
         }
         Ok(topic)
+    }
+
+    pub(crate) async fn would_adopt_records(&self, topic: &Topic) -> Result<bool, ClientError> {
+        let prefix = log_prefix(&topic.name);
+        let logs = read_logs(&self.client, &prefix, topic.partitions as usize).await?;
+        Ok(logs.values().any(|log| log.name.starts_with(&prefix) && log.first < log.tail))
     }
 
     /// Creates, updates or deletes a topic's logs until they match its catalog entry.

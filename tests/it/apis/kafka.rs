@@ -1,5 +1,6 @@
 //! Kafka's protocol, through a minimal client. `tools/conformance` covers the real clients.
 
+mod acls;
 mod admin;
 mod bench;
 mod brokers;

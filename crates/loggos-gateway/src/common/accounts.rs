@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 pub(crate) use loggos_client::meters::Usage;
 use loggos_client::{Client, ClientError, ClientOptions, Compression, Quota, Secret, Token};
-use loggos_gateway_common::credentials::{Credential, Lookups, REFUSAL_DELAY};
+use loggos_gateway_common::credentials::{Credential, Lookups, REFUSAL_DELAY, Validity};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, sleep, sleep_until};
 
@@ -39,6 +39,11 @@ fn invalid_token(secret: &Secret) -> ApiError {
         Some(subject) => format!("no token is bound to the certificate subject {subject:?}"),
         None => "the token is not known, was revoked, or has expired".to_owned(),
     })
+}
+
+/// Ends the streams that began with other permissions. Their clients may reconnect.
+fn changed_token() -> ApiError {
+    ApiError::unavailable("the token's permissions have changed: repeat the request".to_owned())
 }
 
 fn check_failed(error: ClientError) -> ApiError {
@@ -81,9 +86,10 @@ impl Account {
             return result.clone();
         }
         let asked_at = Instant::now();
-        let result = match self.credential.is_valid(client, is_linearizable).await {
-            Ok(true) => Ok(()),
-            Ok(false) => Err(invalid_token(&self.secret)),
+        let result = match self.credential.validity(client, is_linearizable).await {
+            Ok(Validity::Valid) => Ok(()),
+            Ok(Validity::Changed) => Err(changed_token()),
+            Ok(Validity::Invalid) => Err(invalid_token(&self.secret)),
             Err(error) => Err(check_failed(error)),
         };
         *last = Some((asked_at, result.clone()));
@@ -150,7 +156,9 @@ impl Accounts {
         });
         if let Some(account) = known {
             match account.check(client, is_linearizable).await {
-                Err(error) if error == invalid_token(&secret) => _ = self.known().remove(&secret),
+                Err(error) if error == invalid_token(&secret) || error == changed_token() => {
+                    self.known().remove(&secret);
+                }
                 checked => return checked.map(|()| account),
             }
         }

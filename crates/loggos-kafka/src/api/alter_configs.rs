@@ -1,7 +1,7 @@
 //! AlterConfigs, which replaces all settings of a topic, broker or consumer group, and
 //! IncrementalAlterConfigs, which changes some of them.
 
-use loggos_client::Action;
+use loggos_client::Permission;
 use loggos_gateway_common::kafka::table::{ATTEMPTS_MAX, contended};
 
 use super::admin::change_each;
@@ -9,7 +9,7 @@ use super::call::Call;
 use super::group_settings::{self, OF_GROUPS};
 use super::operations::require_admin;
 use super::resource::{Resource, Target};
-use super::topic_changes::{Changes, admin_failure};
+use super::topic_changes::{Change, Changes, admin_failure};
 use crate::brokers::Cluster;
 use crate::caller::Caller;
 use crate::error::{Code, Failure};
@@ -69,7 +69,7 @@ impl<const IS_INCREMENTAL: bool> Alter<IS_INCREMENTAL> {
             Target::Group(name) => self.alter_group(caller, name, edits).await,
             Target::Topic(name) => {
                 let changes = Changes::of(caller, self.is_dry_run);
-                let altered = changes.alter("alter-topic", name, |topic| {
+                let altered = changes.alter(Change::Configure, name, |topic| {
                     topic.settings = Self::apply(&topic.settings, settings::OF_TOPICS, edits)?;
                     Ok(())
                 });
@@ -100,7 +100,7 @@ impl<const IS_INCREMENTAL: bool> Alter<IS_INCREMENTAL> {
         name: &str,
         edits: &[Edit],
     ) -> Result<(), Failure> {
-        if !caller.permits(Action::Manage, &scope_name(name)) {
+        if !caller.allows(Permission::AlterConfigs, &scope_name(name)) {
             let why = "the token does not permit `manage` on this group";
             return Err(Code::GroupAuthorizationFailed.because(why));
         }

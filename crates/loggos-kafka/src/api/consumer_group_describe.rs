@@ -2,8 +2,8 @@
 //! protocol. For any other group, clients fall back to DescribeGroups.
 
 use super::call::Call;
-use super::group_requests::{code_of, read_group_names, shard};
-use super::operations::{OMITTED, on_group_with};
+use super::group_requests::{code_of, described_shard, read_group_names};
+use super::operations::{OMITTED, on_group};
 use crate::caller::Caller;
 use crate::error::Code;
 use crate::groups::{ConsumerDescription, ConsumerGroup, Partition, state_name};
@@ -18,7 +18,7 @@ pub(super) struct ConsumerGroupDescribe {
 }
 
 async fn describe(caller: &Caller, group: &str) -> Result<ConsumerGroup, Code> {
-    let (header, members) = shard(caller, group)?.describe_consumers(group).await?;
+    let (header, members) = described_shard(caller, group)?.describe_consumers(group).await?;
     let shares = members.iter().flat_map(|member| [&member.assigned, &member.target]);
     if shares.flat_map(|it| Partition::by_topic(it)).any(|it| !caller.sees_topic(&it[0].topic)) {
         return Err(Code::TopicAuthorizationFailed);
@@ -36,7 +36,6 @@ impl Call for ConsumerGroupDescribe {
         for group in &self.groups {
             results.push((group, describe(caller, group).await));
         }
-        let operations = on_group_with(|action| caller.account.token().has(action));
         out.throttle_time();
         out.structs(results, |out, (group, result)| {
             let (code, is_found) = (code_of(&result), result.is_ok());
@@ -50,7 +49,11 @@ impl Call for ConsumerGroupDescribe {
             out.i32(header.generation);
             out.string(&header.protocol);
             out.structs(members, write_member);
-            out.i32(if self.wants_operations && is_found { operations } else { OMITTED });
+            out.i32(if self.wants_operations && is_found {
+                on_group(caller, group)
+            } else {
+                OMITTED
+            });
         });
     }
 }

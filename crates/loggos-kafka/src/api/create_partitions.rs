@@ -3,7 +3,7 @@
 use super::admin::{change_each, write_result};
 use super::call::Call;
 use super::create_topics::check_assignment;
-use super::topic_changes::Changes;
+use super::topic_changes::{Change, Changes};
 use crate::brokers::Cluster;
 use crate::caller::Caller;
 use crate::error::{Code, Failure};
@@ -58,7 +58,7 @@ impl Call for CreatePartitions {
         let changes = Changes::of(caller, self.is_dry_run);
         let results = change_each(&self.topics, |name, growth| {
             let mut is_retry = false;
-            changes.alter("create-partitions", name, move |topic| {
+            changes.alter(Change::Grow, name, move |topic| {
                 // On a retry, the earlier attempt may have succeeded and only looked like a
                 // conflict because another change followed it.
                 let is_done = is_retry && topic.partitions == growth.partitions;

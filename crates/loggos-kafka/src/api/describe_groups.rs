@@ -1,8 +1,8 @@
 //! DescribeGroups: returns the state and the members of consumer groups.
 
 use super::call::Call;
-use super::group_requests::{read_group_names, shard};
-use super::operations::{OMITTED, on_group_with};
+use super::group_requests::{described_shard, read_group_names};
+use super::operations::{OMITTED, on_group};
 use crate::caller::Caller;
 use crate::error::Code;
 use crate::groups::{Description, State};
@@ -22,9 +22,11 @@ impl Call for DescribeGroups {
     async fn serve(self, caller: &Caller, out: &mut Writer) {
         let mut results = Vec::new();
         for group in &self.groups {
-            results.push((group, async { shard(caller, group)?.describe(group).await }.await));
+            results.push((
+                group,
+                async { described_shard(caller, group)?.describe(group).await }.await,
+            ));
         }
-        let operations = on_group_with(|action| caller.account.token().has(action));
         out.since(1, Writer::throttle_time);
         out.structs(results, |out, (group, result)| {
             let (code, state) = match &result {
@@ -37,7 +39,9 @@ impl Call for DescribeGroups {
             out.string(state);
             write_description(out, result.unwrap_or_default());
             let has_operations = self.wants_operations && code == Code::None;
-            out.since(3, |out| out.i32(if has_operations { operations } else { OMITTED }));
+            out.since(3, |out| {
+                out.i32(if has_operations { on_group(caller, group) } else { OMITTED })
+            });
         });
     }
 }

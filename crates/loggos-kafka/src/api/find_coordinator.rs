@@ -3,7 +3,7 @@
 use super::admin::write_result;
 use super::call::Call;
 use super::describe_cluster::write_broker;
-use super::group_requests::{read_group_names, shard};
+use super::group_requests::{described_shard, read_group_names};
 use crate::brokers::Broker;
 use crate::caller::Caller;
 use crate::error::{Code, Failure};
@@ -23,7 +23,7 @@ impl FindCoordinator {
     fn find(&self, caller: &Caller, key: &str) -> Result<Broker, Failure> {
         match self.key_type {
             GROUP => {
-                shard(caller, key)
+                described_shard(caller, key)
                     .map_err(|code| code.because("the access token does not cover this group"))?;
                 let broker = caller.app.groups.coordinator(key);
                 broker.ok_or_else(|| Code::CoordinatorNotAvailable.because("no leader is known"))

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use loggos_client::Action;
+use loggos_client::{Action, Permission};
 
 use crate::caller::Caller;
 use crate::error::Code;
@@ -56,14 +56,25 @@ pub(super) fn shard<'a>(caller: &'a Caller, group: &str) -> Result<&'a Shard, Co
     is_permitted.then(|| caller.app.groups.shard(group)).ok_or(Code::GroupAuthorizationFailed)
 }
 
-/// Like [`shard`], but for deletions: requires the `manage` permission, and first records `action`
-/// in the audit log.
+/// Whether the caller may read the group, or has any rule for it.
+pub(super) fn may_describe(caller: &Caller, group: &str) -> bool {
+    let scope = scope_name(group);
+    caller.permits(Action::Read, &scope) || caller.allows(Permission::Describe, &scope)
+}
+
+/// Like [`shard`], but for requests that change nothing.
+pub(super) fn described_shard<'a>(caller: &'a Caller, group: &str) -> Result<&'a Shard, Code> {
+    let is_permitted = may_describe(caller, group);
+    is_permitted.then(|| caller.app.groups.shard(group)).ok_or(Code::GroupAuthorizationFailed)
+}
+
+/// Like [`shard`], but for deletions, which are first recorded in the audit log as `action`.
 pub(super) async fn audited_shard<'a>(
     caller: &'a Caller,
     action: &str,
     group: &str,
 ) -> Result<&'a Shard, Code> {
-    if !caller.permits(Action::Manage, &scope_name(group)) {
+    if !caller.allows(Permission::Delete, &scope_name(group)) {
         return Err(Code::GroupAuthorizationFailed);
     }
     caller.audit(action, &scope_name(group)).await.or(Err(Code::CoordinatorNotAvailable))?;

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::call::Call;
-use super::group_requests::{code_of, shard};
+use super::group_requests::{code_of, described_shard};
 use crate::caller::Caller;
 use crate::groups::{Header, state_name, uses_consumer_protocol};
 use crate::wire::{Decoded, Reader, Writer};
@@ -39,7 +39,7 @@ impl Call for ListGroups {
         groups.retain(|(group, header)| {
             is_wanted(&self.states, state_name(header))
                 && is_wanted(&self.types, type_name(header))
-                && shard(caller, group).is_ok()
+                && described_shard(caller, group).is_ok()
         });
         out.structs(groups, |out, (group, header)| {
             out.string(&group);

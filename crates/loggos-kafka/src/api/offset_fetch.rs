@@ -6,7 +6,7 @@
 use futures_util::future::join_all;
 
 use super::call::Call;
-use super::group_requests::{code_of, distinct_groups, refresh_topics, shard};
+use super::group_requests::{code_of, described_shard, distinct_groups, refresh_topics};
 use super::topic_lookup::Selection;
 use crate::caller::Caller;
 use crate::error::Code;
@@ -42,7 +42,7 @@ impl Query {
 
     /// Returns the offsets that the caller may see, without those of deleted topics.
     async fn fetch(&self, caller: &Caller, requires_stable: bool) -> Result<Found, Code> {
-        let shard = shard(caller, &self.group)?;
+        let shard = described_shard(caller, &self.group)?;
         let (stored, unstable) = if requires_stable {
             shard.fetch_stable(&self.group, self.wanted.clone()).await?
         } else {

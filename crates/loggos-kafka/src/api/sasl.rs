@@ -1,28 +1,42 @@
-//! The SASL PLAIN requests. They are rejected on a connection that is already authenticated.
+//! The SASL requests. They are rejected on a connection that is already authenticated.
 
-use loggos_client::Secret;
+use bytes::Bytes;
 
 use super::call::Call;
 use crate::caller::Caller;
+use crate::connection::Hash;
 use crate::error::{Code, Failure};
 use crate::wire::{Decoded, Reader, Writer};
 
-const MECHANISM: &str = "PLAIN";
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Mechanism {
+    Plain,
+    Scram(Hash),
+}
+
+const MECHANISMS: [(&str, Mechanism); 3] = [
+    ("PLAIN", Mechanism::Plain),
+    ("SCRAM-SHA-256", Mechanism::Scram(Hash::Sha256)),
+    ("SCRAM-SHA-512", Mechanism::Scram(Hash::Sha512)),
+];
 
 pub(crate) struct SaslHandshake {
-    pub(crate) is_plain: bool,
+    /// `None` if the client's mechanism is not supported.
+    pub(crate) mechanism: Option<Mechanism>,
 }
 
 impl SaslHandshake {
     pub(crate) fn respond(code: Code, out: &mut Writer) {
         out.i16(code);
-        out.array([MECHANISM], Writer::string);
+        out.array(MECHANISMS.map(|(name, _)| name), Writer::string);
     }
 }
 
 impl Call for SaslHandshake {
     fn decode(input: &mut Reader) -> Decoded<SaslHandshake> {
-        Ok(SaslHandshake { is_plain: input.string()? == MECHANISM })
+        let asked = input.string()?;
+        let found = MECHANISMS.into_iter().find(|(name, _)| *name == asked);
+        Ok(SaslHandshake { mechanism: found.map(|(_, mechanism)| mechanism) })
     }
 
     async fn serve(self, _: &Caller, out: &mut Writer) {
@@ -31,33 +45,25 @@ impl Call for SaslHandshake {
 }
 
 pub(crate) struct SaslAuthenticate {
-    pub(crate) secret: Option<Secret>,
+    pub(crate) message: Bytes,
 }
 
 impl SaslAuthenticate {
-    /// Takes the password from `identity NUL user NUL password`. The names are ignored.
-    pub(crate) fn parse(credentials: &[u8]) -> SaslAuthenticate {
-        let password = credentials.splitn(3, |byte| *byte == 0).nth(2);
-        SaslAuthenticate {
-            secret: password.and_then(|text| Secret::new(str::from_utf8(text).ok()?)),
-        }
-    }
-
-    pub(crate) fn respond<T>(result: &Result<T, Failure>, out: &mut Writer) {
-        out.i16(Code::of(result));
-        out.nullable_string(Failure::message_of(result));
-        out.bytes(&[]);
+    pub(crate) fn respond(message: &Result<&str, Failure>, out: &mut Writer) {
+        out.i16(Code::of(message));
+        out.nullable_string(Failure::message_of(message));
+        out.bytes(message.as_deref().unwrap_or_default().as_bytes());
         out.since(1, |out| out.i64(0)); // The session needs no renewal.
     }
 }
 
 impl Call for SaslAuthenticate {
     fn decode(input: &mut Reader) -> Decoded<SaslAuthenticate> {
-        Ok(SaslAuthenticate::parse(&input.bytes()?))
+        Ok(SaslAuthenticate { message: input.bytes()? })
     }
 
     async fn serve(self, _: &Caller, out: &mut Writer) {
         let failure = Code::IllegalSaslState.because("the connection is already authenticated");
-        SaslAuthenticate::respond::<()>(&Err(failure), out);
+        SaslAuthenticate::respond(&Err(failure), out);
     }
 }

@@ -2,9 +2,10 @@
 
 use std::sync::Arc;
 
-use loggos_client::{Action, ClientError, ErrorCode};
+use loggos_client::{ClientError, ErrorCode, Permission};
 use loggos_gateway_common::kafka::table::{ATTEMPTS_MAX, Row, Rows, contended};
 
+use super::operations::allows_on_cluster;
 use super::topic_lookup::TopicKey;
 use crate::caller::{Caller, unknown_topic_id};
 use crate::error::{Code, Failure};
@@ -37,6 +38,26 @@ pub(super) fn unknown_topic() -> Failure {
     Code::UnknownTopicOrPartition.because("the topic does not exist")
 }
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Change {
+    Create,
+    Grow,
+    Configure,
+    Delete,
+}
+
+impl Change {
+    /// The action in the audit log, and the permission that it needs.
+    fn describe(self) -> (&'static str, Permission) {
+        match self {
+            Change::Create => ("create-topic", Permission::Create),
+            Change::Grow => ("create-partitions", Permission::Alter),
+            Change::Configure => ("alter-topic", Permission::AlterConfigs),
+            Change::Delete => ("delete-topic", Permission::Delete),
+        }
+    }
+}
+
 /// Creates, alters and deletes topics on behalf of one caller.
 #[derive(Clone, Copy)]
 pub(crate) struct Changes<'a> {
@@ -60,12 +81,17 @@ impl<'a> Changes<'a> {
         self.caller.is_none_or(check)
     }
 
+    fn creates_any_topic(self, change: Change) -> bool {
+        change == Change::Create
+            && self.allows(|caller| allows_on_cluster(caller, Permission::Create))
+    }
+
     /// Creates a topic. If a partition's log already exists, the topic adopts it with its records.
     pub(crate) async fn create(self, topic: &Topic) -> Result<(), Failure> {
         let name = &topic.name;
         check_name(name)?;
         for _ in 0..ATTEMPTS_MAX {
-            let rows = self.read(name).await?;
+            let rows = self.read(Change::Create, name).await?;
             if let Some(Row { value: found, .. }) = rows.get(name) {
                 self.settle(name).await?;
                 if found.id == topic.id {
@@ -75,9 +101,10 @@ impl<'a> Changes<'a> {
                     return Err(Code::TopicAlreadyExists.because(why));
                 }
             } else {
+                self.check_adoption(topic).await?;
                 let topic =
                     self.topics.sparing_adopted_records(topic).await.map_err(admin_failure)?;
-                if self.commit("create-topic", &rows, topic).await? {
+                if self.commit(Change::Create, &rows, topic).await? {
                     return Ok(());
                 }
             }
@@ -85,22 +112,37 @@ impl<'a> Changes<'a> {
         Err(admin_failure(contended(name)))
     }
 
+    /// A new topic's retention could delete the records of the logs that it adopts, which the mere
+    /// permission to create topics must not allow.
+    async fn check_adoption(self, topic: &Topic) -> Result<(), Failure> {
+        let first = log_name(&topic.name, 0);
+        if self.allows(|caller| caller.allows(Permission::Manage, &first))
+            || !self.topics.would_adopt_records(topic).await.map_err(admin_failure)?
+        {
+            return Ok(());
+        }
+        let why = format!(
+            "the token does not permit `manage` on {first}, whose records the topic would adopt"
+        );
+        Err(Code::TopicAuthorizationFailed.because(why))
+    }
+
     /// Applies `edit` to the topic's catalog entry and stores the result. After a concurrent
     /// change, `edit` runs again on the new entry.
     pub(crate) async fn alter(
         self,
-        action: &str,
+        change: Change,
         name: &str,
         mut edit: impl FnMut(&mut Topic) -> Result<(), Failure>,
     ) -> Result<(), Failure> {
         for _ in 0..ATTEMPTS_MAX {
-            let rows = self.read(name).await?;
+            let rows = self.read(change, name).await?;
             let row = rows.get(name).filter(|row| row.value.phase != Phase::Deleting);
             let mut topic = Topic::clone(&row.ok_or_else(unknown_topic)?.value);
             topic.phase = Phase::Changing;
             topic.may_clean |= !topic.is_compacted();
             edit(&mut topic)?;
-            if self.commit(action, &rows, topic).await? {
+            if self.commit(change, &rows, topic).await? {
                 return Ok(());
             }
         }
@@ -110,9 +152,13 @@ impl<'a> Changes<'a> {
     /// Deletes a topic with its logs, and returns its former catalog entry.
     pub(crate) async fn delete(self, key: &TopicKey) -> Result<Arc<Topic>, Failure> {
         let topic = match key {
-            TopicKey::Name(name) => {
-                self.read(name).await?.get(name).ok_or_else(unknown_topic)?.value.clone()
-            }
+            TopicKey::Name(name) => self
+                .read(Change::Delete, name)
+                .await?
+                .get(name)
+                .ok_or_else(unknown_topic)?
+                .value
+                .clone(),
             TopicKey::Id(id) => {
                 let topics = self.topics;
                 topics.refresh().await.map_err(admin_failure)?;
@@ -123,7 +169,7 @@ impl<'a> Changes<'a> {
             }
         };
         let (name, id) = (&topic.name, topic.id);
-        let deleted = self.alter("delete-topic", name, |topic| {
+        let deleted = self.alter(Change::Delete, name, |topic| {
             topic.phase = Phase::Deleting;
             if topic.id == id { Ok(()) } else { Err(unknown_topic()) }
         });
@@ -135,10 +181,10 @@ impl<'a> Changes<'a> {
     }
 
     /// Reads the catalog. Fails if the caller's token does not cover the topic's first partition.
-    async fn read(self, name: &str) -> Result<Rows<Topic>, Failure> {
+    async fn read(self, change: Change, name: &str) -> Result<Rows<Topic>, Failure> {
         let first = log_name(name, 0);
-        if !self.allows(|caller| caller.sees(&first)) {
-            return Err(denied(&first));
+        if !self.allows(|caller| caller.sees(&first)) && !self.creates_any_topic(change) {
+            return Err(denied(change, &first));
         }
         self.topics.read().await.map_err(admin_failure)
     }
@@ -149,11 +195,19 @@ impl<'a> Changes<'a> {
 
     /// Checks limits and permissions, then audits and writes `topic` unless this is a dry run.
     /// Returns `false` if another request has changed the entry since `rows` were read.
-    async fn commit(self, action: &str, rows: &Rows<Topic>, topic: Topic) -> Result<bool, Failure> {
+    async fn commit(
+        self,
+        change: Change,
+        rows: &Rows<Topic>,
+        topic: Topic,
+    ) -> Result<bool, Failure> {
         check_partitions(rows, &topic)?;
-        let manages = |log: &str| self.allows(|caller| caller.permits(Action::Manage, log));
-        if let Some(log) = topic.log_names().find(|log| !manages(log)) {
-            return Err(denied(&log));
+        let (action, permission) = change.describe();
+        let is_denied = |log: &String| !self.allows(|caller| caller.allows(permission, log));
+        if !self.creates_any_topic(change)
+            && let Some(log) = topic.log_names().find(is_denied)
+        {
+            return Err(denied(change, &log));
         }
         let is_new = rows.get(&topic.name).is_none_or(|old| !old.value.requires_tier());
         if topic.requires_tier()
@@ -173,8 +227,10 @@ impl<'a> Changes<'a> {
     }
 }
 
-fn denied(log: &str) -> Failure {
-    Code::TopicAuthorizationFailed.because(format!("the token does not permit `manage` on {log}"))
+fn denied(change: Change, log: &str) -> Failure {
+    let finer = change.describe().1.name();
+    Code::TopicAuthorizationFailed
+        .because(format!("the token does not permit `manage` on {log}, nor `{finer}`"))
 }
 
 fn check_partitions(rows: &Rows<Topic>, topic: &Topic) -> Result<(), Failure> {

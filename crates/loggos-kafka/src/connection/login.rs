@@ -1,4 +1,4 @@
-//! Authenticates a new connection, by SASL PLAIN or by its certificate.
+//! Authenticates a new connection, by SASL or by its certificate.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -7,17 +7,13 @@ use tokio::net::TcpStream;
 use tokio::sync::OwnedSemaphorePermit;
 
 use super::frames::{self, Closed, FrameReader, FrameWriter};
+use super::sasl::{Exchange, NO_TOKEN};
 use super::tls;
-use crate::accounts::Account;
-use crate::api::{self, Call, Key, Request, SaslAuthenticate, SaslHandshake};
+use crate::api::{self, Call, Key, Mechanism, Request, SaslHandshake};
 use crate::app::App;
 use crate::budget::Reservation;
 use crate::caller::Caller;
 use crate::error::Code;
-use crate::wire::Writer;
-
-const NO_TOKEN: &str = "a token is required; send it as the password of SASL PLAIN";
-const INVALID_TOKEN: &str = "the password is not a known token, or it was revoked or has expired";
 
 /// A connection whose client has been authenticated.
 pub(super) struct Session {
@@ -37,7 +33,10 @@ pub(super) async fn log_in(
     let (socket, tcp, certificate) = tls::open(stream, app.options.tls.as_ref()).await?;
     let (mut reader, mut writer) = frames::split(socket, tcp);
     let account = match negotiate(&mut reader, &mut writer).await? {
-        Some(version) => authenticate(app, version, &mut reader, &mut writer).await?,
+        Some((mechanism, version)) => {
+            let (reader, writer) = (&mut reader, &mut writer);
+            Exchange { reader, writer, is_bare: version == 0 }.run(app, mechanism).await?
+        }
         None => app.accounts.find(certificate).await?.ok_or_else(|| Closed::because(NO_TOKEN))?,
     };
     let place = account.connections.clone().try_acquire_owned().map_err(|_| {
@@ -63,20 +62,20 @@ pub(super) async fn log_in(
     Ok(Session { reader, writer, caller, place })
 }
 
-/// Answers the requests that precede authentication. Returns the version of the SASL handshake, or
-/// `None` if the client goes on without one.
+/// Answers the requests that precede authentication. Returns the mechanism and the version of the
+/// SASL handshake, or `None` if the client goes on without one.
 async fn negotiate(
     reader: &mut FrameReader,
     writer: &mut FrameWriter,
-) -> Result<Option<i16>, Closed> {
+) -> Result<Option<(Mechanism, i16)>, Closed> {
     while let Some(frame) = reader.next_small().await? {
         let mut request = Request::parse(frame.clone())?;
-        let (mut out, mut is_agreed) = (request.response(), false);
+        let (mut out, mut agreed) = (request.response(), None);
         match request.api.key {
             Key::ApiVersions => api::write_versions(request.body.version, &mut out),
             Key::SaslHandshake => {
-                is_agreed = SaslHandshake::decode(&mut request.body)?.is_plain;
-                let code = if is_agreed { Code::None } else { Code::UnsupportedSaslMechanism };
+                agreed = SaslHandshake::decode(&mut request.body)?.mechanism;
+                let code = agreed.map_or(Code::UnsupportedSaslMechanism, |_| Code::None);
                 SaslHandshake::respond(code, &mut out);
             }
             _ => {
@@ -85,38 +84,9 @@ async fn negotiate(
             }
         }
         writer.send(out, &Reservation::default()).await?;
-        if is_agreed {
-            return Ok(Some(request.body.version));
+        if let Some(mechanism) = agreed {
+            return Ok(Some((mechanism, request.body.version)));
         }
     }
     Ok(None)
-}
-
-/// Reads the SASL PLAIN credentials, replies, and returns the account. If the cluster is
-/// unavailable, it disconnects without a reply, because clients never retry a failed
-/// authentication.
-async fn authenticate(
-    app: &App,
-    handshake_version: i16,
-    reader: &mut FrameReader,
-    writer: &mut FrameWriter,
-) -> Result<Arc<Account>, Closed> {
-    let frame = reader.next_small().await?.ok_or_else(|| Closed::because(NO_TOKEN))?;
-    // In version 0, the credentials and the empty reply are bare frames.
-    if handshake_version == 0 {
-        let account = app.accounts.find(SaslAuthenticate::parse(&frame).secret).await?;
-        let account = account.ok_or_else(|| Closed::because(INVALID_TOKEN))?;
-        writer.send(Writer::new(0, false), &Reservation::default()).await?;
-        return Ok(account);
-    }
-    let mut request = Request::parse(frame)?;
-    if request.api.key != Key::SaslAuthenticate {
-        return Err(Closed::because("SaslAuthenticate must follow SaslHandshake"));
-    }
-    let account = app.accounts.find(SaslAuthenticate::decode(&mut request.body)?.secret).await?;
-    let account = account.ok_or_else(|| Code::SaslAuthenticationFailed.because(INVALID_TOKEN));
-    let mut out = request.response();
-    SaslAuthenticate::respond(&account, &mut out);
-    writer.send(out, &Reservation::default()).await?;
-    Ok(account?)
 }

@@ -35,7 +35,7 @@ class Job(NamedTuple):
 
     @property
     def setup(self):
-        return self.scenario, self.rule.get("secure", False)
+        return self.scenario, self.rule.get("secure", False) or self.subtest.rstrip(":") in self.rule.get("with_acls", [])
 
 
 def broker_tests():
@@ -97,6 +97,8 @@ def environment(cluster, patience, protocol):
     config = cluster.config | {"test.timeout.multiplier": patience, "log_level": 6}
     variables = {}
     if cluster.secure:
+        for user in ("test1", "test2"):
+            cluster.run("token", "create", user)
         # Test 0097 gets a wrong error code from librdkafka if the server has answered before its first
         # SSL_connect returns, which happens on loopback.
         config["bootstrap.servers"] = proxy = address()

@@ -26,7 +26,7 @@ NAMES = {schema["apiKey"]: name for name, schema in SCHEMAS.items()}
 # Advertised versions that Java's codec no longer has. Those of Produce are refused, as in Kafka 4.
 REMOVED = {"Produce": [0, 1, 2], "ListOffsets": [0], "OffsetCommit": [0, 1], "OffsetFetch": [0],
            "CreateTopics": [0, 1], "DeleteTopics": [0], "OffsetForLeaderEpoch": [0, 1], "DescribeConfigs": [0],
-           "DescribeAcls": [0], "DescribeLogDirs": [0]}
+           "DescribeAcls": [0], "CreateAcls": [0], "DeleteAcls": [0], "DescribeLogDirs": [0]}
 RETRIED = {Error.COORDINATOR_LOAD_IN_PROGRESS, Error.COORDINATOR_NOT_AVAILABLE}
 # librdkafka has no name for this error.
 TRANSACTIONAL_ID_NOT_FOUND = 105
@@ -57,7 +57,7 @@ class Round:
     def connect(self, address):
         self.connection = Connection(self.codec, address, self.tls)
         self.call("ApiVersions", clientSoftwareName="test", clientSoftwareVersion="1")
-        assert self.call("SaslHandshake", mechanism="PLAIN")["mechanisms"] == ["PLAIN"]
+        assert self.call("SaslHandshake", mechanism="PLAIN")["mechanisms"] == ["PLAIN", "SCRAM-SHA-256", "SCRAM-SHA-512"]
         secret = b"\0test\0" + self.cluster.token.read_bytes()
         if self.versions["SaslHandshake"] == 0:
             # The secret follows as a bare frame. SaslAuthenticate needs the next connection.
@@ -164,6 +164,14 @@ def administer(call, topic):
     rules = call("DescribeAcls", resourceTypeFilter=2, resourceNameFilter=topic, patternTypeFilter=3,
                  principalFilter=None, hostFilter=None, operation=1, permissionType=1)
     assert (set(find(rules, "principal")), find(rules, "operation")) == ({f"User:{topic}"}, [3, 8, 10])
+    acl = {"resourceType": 3, "resourceName": topic, "resourcePatternType": 4, "principal": f"User:{topic}",
+           "host": "*", "operation": 3, "permissionType": 3}
+    call("CreateAcls", creations=[acl])
+    call("CreateAcls", Error.INVALID_REQUEST, creations=[acl | {"permissionType": 2}])
+    wanted = {"resourceTypeFilter": 3, "resourceNameFilter": topic, "patternTypeFilter": 4, "principalFilter": None,
+              "hostFilter": None, "operation": 1, "permissionType": 1}
+    assert find(call("DeleteAcls", filters=[wanted]), "principal") == [f"User:{topic}"]
+    call("DeleteAcls", Error.INVALID_REQUEST, filters=[wanted | {"resourceTypeFilter": 2, "patternTypeFilter": 3}])
 
 
 def use_group(call, name, versions):
@@ -397,6 +405,9 @@ def test_removed_versions_with_the_codec_of_kafka_python(secure, codec):
     secure.run("token", "create", name, "--allow=read", f"--log=kafka/{name}/*")
     request = admin.DescribeAclsRequest_v0(2, name, None, None, 3, 1)
     assert answer(request, admin.DescribeAclsResponse_v0)[-1] == [(2, name, [(f"User:{name}", "*", 3, 3)])]
+    acl = (3, name, f"User:{name}", "*", 3, 3)
+    assert answer(admin.CreateAclsRequest_v0([acl]), admin.CreateAclsResponse_v0)[-1] == [(0, None)]
+    assert answer(admin.DeleteAclsRequest_v0([acl]), admin.DeleteAclsResponse_v0)[-1] == [(0, None, [(0, None, *acl)])]
     [(_, _, sizes)] = answer(admin.DescribeLogDirsRequest_v0(None), admin.DescribeLogDirsResponse_v0)[1]
     assert name in dict(sizes)
 
