@@ -6,6 +6,7 @@ use std::sync::Arc;
 use loggos_client::{Action, Client, ClientError, ErrorCode, LogId, Permission};
 
 use crate::accounts::Account;
+use crate::announced_offsets::AnnouncedOffsets;
 use crate::app::App;
 use crate::error::{Code, Failure};
 use crate::last_join::LastJoin;
@@ -22,6 +23,7 @@ pub(crate) struct Caller {
     /// Lets all lookups of the current request share one read of the topic catalog.
     pub(crate) refresh: SharedRefresh,
     pub(crate) last_join: LastJoin,
+    pub(crate) announced_offsets: AnnouncedOffsets,
     pub(crate) host: IpAddr,
     /// The index of the listener that the client has connected to.
     pub(crate) listener: usize,

@@ -161,9 +161,7 @@ impl Connection {
             // refusal, so it does not count as the retry.
             let is_early = !self.backlog.refused.is_empty()
                 && self.reader.wait_for_frame().now_or_never().transpose()?.is_some();
-            timeout(IDLE_TIME_MAX, self.reader.wait_for_frame())
-                .await
-                .or(Err(Closed::Disconnected))??;
+            self.wait_for_request().await?;
             self.backlog.on_request(|| is_early || self.responses.holds_refusals());
             let received_at = *self.backlog.received_at.get_or_insert_with(Instant::now);
             let frame = self.reader.next(&self.caller.account.budgets);
@@ -187,6 +185,18 @@ impl Connection {
                 self.reader.closed().now_or_never();
                 self.forget_drained_backlog();
             }
+        }
+    }
+
+    async fn wait_for_request(&mut self) -> Result<(), Closed> {
+        tokio::select! {
+            biased;
+            arrived = timeout(IDLE_TIME_MAX, self.reader.wait_for_frame()) => {
+                arrived.or(Err(Closed::Disconnected))?
+            }
+            () = self.caller.announced_offsets.overdue(&self.caller.app) => Err(Closed::because(
+                "its transaction's offsets are late; reconnecting makes it look for their coordinator",
+            )),
         }
     }
 
@@ -289,6 +299,9 @@ impl Connection {
         let (key, mut out) = (request.api.key, request.response());
         if key.may_undo_later_requests() && self.reader.closed().now_or_never().is_some() {
             return Err(Closed::Disconnected);
+        }
+        if matches!(key, Key::TxnOffsetCommit | Key::EndTxn | Key::InitProducerId) {
+            self.caller.announced_offsets.forget();
         }
         let serve = async {
             if key == Key::Fetch {

@@ -13,6 +13,7 @@
 extern crate loggos_mutants;
 
 mod accounts;
+mod announced_offsets;
 mod api;
 mod app;
 mod brokers;

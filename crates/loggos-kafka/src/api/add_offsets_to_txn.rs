@@ -30,6 +30,9 @@ impl Call for AddOffsetsToTxn {
 
     async fn serve(self, caller: &Caller, out: &mut Writer) {
         let added = self.add(caller).await;
+        if added.is_ok() {
+            caller.announced_offsets.expect(self.user.producer, self.group);
+        }
         out.throttle_time();
         out.i16(code_for(&added, out.version >= 2));
     }

@@ -9,6 +9,7 @@ use tokio::sync::OwnedSemaphorePermit;
 use super::frames::{self, Closed, FrameReader, FrameWriter};
 use super::sasl::{Exchange, NO_TOKEN};
 use super::tls;
+use crate::announced_offsets::AnnouncedOffsets;
 use crate::api::{self, Call, Key, Mechanism, Request, SaslHandshake};
 use crate::app::App;
 use crate::budget::Reservation;
@@ -50,6 +51,7 @@ pub(super) async fn log_in(
     }
     let (app, host) = (app.clone(), peer.ip().to_canonical());
     let caller = Caller {
+        announced_offsets: AnnouncedOffsets::default(),
         app,
         account,
         client,

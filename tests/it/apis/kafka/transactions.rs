@@ -1,5 +1,8 @@
 //! Transactions in both generations of Kafka's protocol, with their offsets and isolation levels.
 
+use std::io::{ErrorKind, Read};
+use std::time::Duration;
+
 use loggos_client::ProducerBatch;
 use loggos_kafka::Code;
 use loggos_kafka::records::BatchWriter;
@@ -265,6 +268,31 @@ fn offsets_take_effect_with_their_transaction_even_across_a_restart() {
         producer.end(true).unwrap();
         assert_eq!(settled_offset(&broker), 30);
     }
+}
+
+#[test]
+fn a_producer_is_disconnected_only_if_its_announced_offsets_do_not_arrive() {
+    let (_cluster, broker) = start();
+    let mut producer = Producer::start(&broker, false);
+    let announce = |producer: &mut Producer| {
+        retried(|| checked(&mut producer.ask(25, 3, |out| out.string(GROUP)))).unwrap();
+    };
+    // As in librdkafka, the offsets take another connection. This also starts their coordinator.
+    let mut other = Producer { kafka: Kafka::connect(&broker), ..producer };
+    other.send_offset(10).unwrap();
+    announce(&mut producer);
+    producer.kafka.0.set_read_timeout(Some(Duration::from_secs(4))).unwrap();
+    assert_eq!(producer.kafka.0.read(&mut [0]).unwrap_err().kind(), ErrorKind::WouldBlock);
+    producer.kafka = Kafka::connect(&broker);
+    producer.end(true).unwrap();
+
+    producer.send(0).unwrap();
+    announce(&mut producer);
+    assert!(producer.kafka.receive().is_none());
+    other.send_offset(20).unwrap();
+    other.end(true).unwrap();
+    assert_eq!(settled_offset(&broker), 20);
+    assert_eq!(committed_up_to(&mut other.kafka, 0, 1), [0]);
 }
 
 #[test]

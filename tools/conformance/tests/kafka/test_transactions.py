@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import threading
 import time
 
 import aiokafka
@@ -286,6 +287,32 @@ def check_short_run(cluster, topic):
 
 
 SHORT_RUN = [(b"dropped", 2), (b"kept", 1), (b"dropped", 2)]
+
+
+def test_librdkafka_sends_offsets_after_their_coordinator_has_left_the_metadata():
+    """librdkafka then waits for the discarded broker, without any timeout, until one of its connections changes."""
+    with Cluster() as cluster:
+        topic, producer = cluster.topic(), transactional(cluster)
+        with cluster.consumer({"group.id": topic}) as consumer:
+            group = consumer.consumer_group_metadata()
+
+        def commit_with(offset):
+            begin(producer, topic, "value")
+            if offset:
+                producer.send_offsets_to_transaction([TopicPartition(topic, 0, offset)], group, 60)
+            producer.commit_transaction(60)
+
+        commit_with(1)
+        cluster.kill(cluster.leader())
+        wait_for(lambda: len(producer.list_topics(timeout=10).brokers) == 2, 60, KafkaException)
+        # This opens every connection that the next transaction needs.
+        commit_with(None)
+        thread = threading.Thread(target=commit_with, args=[2], daemon=True)
+        thread.start()
+        thread.join(30)
+        assert not thread.is_alive(), "send_offsets_to_transaction hangs"
+        with cluster.consumer({"group.id": topic}) as consumer:
+            assert committed(consumer, topic) == 2
 
 
 def test_kafka_python(cluster):
