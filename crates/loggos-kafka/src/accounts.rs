@@ -16,6 +16,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::budget::Budgets;
 use crate::options::KafkaOptions;
+use crate::own_replicas::OwnClients;
 use crate::pacer::Pacer;
 use crate::tails::Isolation;
 
@@ -32,6 +33,7 @@ pub(crate) struct Account {
     pub(crate) credential: Credential,
     client: OnceCell<Client>,
     committed_reader: OnceCell<Client>,
+    pub(crate) own_clients: OwnClients,
     compresses: OnceCell<()>,
     pub(crate) budgets: Budgets,
     /// Has a permit for each connection that the quota allows.
@@ -57,6 +59,7 @@ impl Account {
             credential,
             client: OnceCell::new(),
             committed_reader: OnceCell::new(),
+            own_clients: OwnClients::default(),
             compresses: OnceCell::new(),
             budgets,
             connections: Arc::new(Semaphore::new(connections as usize)),

@@ -13,7 +13,8 @@ use crate::accounts::Accounts;
 use crate::brokers::Brokers;
 use crate::groups::Groups;
 use crate::options::KafkaOptions;
-use crate::tails::Tails;
+use crate::own_replicas::OwnReplicas;
+use crate::tails::{Pollers, Tails};
 use crate::time_bounds::TimeBounds;
 use crate::topics::Topics;
 
@@ -29,6 +30,7 @@ pub(crate) struct App {
     pub(crate) topics: Arc<Topics>,
     pub(crate) brokers: Arc<Brokers>,
     pub(crate) groups: Arc<Groups>,
+    pub(crate) own_replicas: Arc<OwnReplicas>,
     pub(crate) tails: Tails,
     pub(crate) time_bounds: TimeBounds,
     pub(crate) pauses: Arc<ProcessPauses>,
@@ -49,8 +51,9 @@ impl App {
         if options.own_node.is_none() {
             options.quota = options.quota.or(default_quota(&client).await?);
         }
-        let (tails, homes) = (Tails::connect(&options).await?, client.group_count().await?);
+        let (pollers, homes) = (Pollers::connect(&options).await?, client.group_count().await?);
         let brokers = Brokers::start(client.clone(), &options, more_addresses);
+        let own_replicas = OwnReplicas::new(brokers.clone(), &options);
         let app = Arc::new(App {
             accounts: Accounts::new(client.clone(), &options),
             topics: Topics::start(client.clone()),
@@ -62,7 +65,8 @@ impl App {
             may_compress: AtomicBool::new(false),
             has_producers: OnceCell::new(),
             brokers,
-            tails,
+            tails: Tails::new(pollers, own_replicas.clone()),
+            own_replicas,
             client,
             options,
         });

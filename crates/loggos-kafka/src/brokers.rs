@@ -9,6 +9,7 @@ mod cluster;
 mod epochs;
 mod leaders;
 mod placed;
+mod racks;
 mod registry;
 
 use std::sync::{Arc, OnceLock};
@@ -17,6 +18,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use loggos_client::{Client, GroupId};
 use loggos_protocol::placement::NodeState;
+use loggos_protocol::transaction::GroupSet;
 use loggos_protocol::{FenceGuard, GROUPS_MAX, HUGE_FEATURE_LEVEL};
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, timeout};
@@ -24,6 +26,7 @@ use tokio::time::{Instant, sleep, timeout};
 pub(crate) use self::cluster::{Broker, Cluster};
 pub(crate) use self::leaders::GroupView;
 use self::placed::Doubts;
+pub(crate) use self::racks::Source;
 use self::registry::Registry;
 use crate::leadership::{Claim, Leadership};
 use crate::options::KafkaOptions;
@@ -73,6 +76,7 @@ impl Brokers {
         let brokers = Arc::new(Brokers {
             own: Broker {
                 more_addresses,
+                rack: options.zone.clone(),
                 ..Broker::new(options.own_node, options.advertised.clone())
             },
             client: client.clone(),
@@ -104,6 +108,32 @@ impl Brokers {
             leader.set_rack(&map);
         }
         Some(leader)
+    }
+
+    /// Where a consumer in `rack` should read each of these Paxos groups. Leaves out the groups
+    /// for which the rack makes no difference.
+    pub(crate) fn sources_in(&self, rack: &str, groups: GroupSet) -> Vec<(GroupId, Source)> {
+        let registry = self.registry.get().filter(|_| *self.is_ready.borrow());
+        let mut brokers = registry.map(Registry::brokers).unwrap_or_default();
+        // This broker may have been removed from the registry while its node was cut off.
+        if registry.is_some() && brokers.iter().all(|broker| broker.id != self.own.id) {
+            brokers.push(self.own.clone());
+        }
+        if let Some(map) = self.client.known_map() {
+            brokers.iter_mut().for_each(|broker| broker.set_rack(&map));
+        }
+        let views = self.groups.borrow();
+        let source = |group: GroupId| {
+            let view = views.get(usize::from(group.0))?;
+            Some((group, racks::source(self.own.id, &brokers, rack, group, view)?))
+        };
+        groups.iter().filter_map(source).collect()
+    }
+
+    /// Whether this broker's node stores the records of the Paxos group.
+    pub(crate) fn holds(&self, group: GroupId) -> bool {
+        let views = self.groups.borrow();
+        views.get(usize::from(group.0)).is_some_and(|view| view.replicas.contains(&self.own.id))
     }
 
     /// The broker that should lead a Paxos group's partitions, if another one owns the epoch.

@@ -27,6 +27,7 @@ mod last_join;
 pub mod leadership;
 pub mod operator;
 mod options;
+mod own_replicas;
 mod pacer;
 pub mod records;
 mod server;

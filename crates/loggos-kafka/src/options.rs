@@ -13,6 +13,10 @@ pub struct KafkaOptions {
     pub client: ClientOptions,
     /// The node that the gateway is embedded in, if any.
     pub own_node: Option<NodeId>,
+    /// The address among `targets` at which the gateway reaches that node.
+    pub own_address: Option<String>,
+    /// The zone of that node, which is the broker's rack. With placement on, the map overrides it.
+    pub zone: Option<String>,
     /// The host and port at which clients reach this gateway.
     pub advertised: (String, u16),
     /// The number of partitions of a new topic, unless the client chooses one.

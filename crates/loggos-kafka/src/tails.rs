@@ -21,6 +21,7 @@ use tokio::sync::{Semaphore, watch};
 use tokio::time::{Instant, sleep};
 
 use crate::options::KafkaOptions;
+use crate::own_replicas::OwnReplicas;
 use crate::topics::Topic;
 use crate::wire::{Decoded, Malformed, Reader};
 
@@ -51,6 +52,18 @@ impl Isolation {
             0 => Ok(Isolation::Uncommitted),
             1 => Ok(Isolation::Committed),
             _ => Err(Malformed("its isolation level is unknown")),
+        }
+    }
+
+    /// Connects a client that reads at this level.
+    pub(crate) async fn connect(
+        self,
+        targets: &[String],
+        options: ClientOptions,
+    ) -> Result<Client, ClientError> {
+        match self {
+            Isolation::Uncommitted => Client::connect_uncommitted(targets.to_vec(), options).await,
+            Isolation::Committed => Client::connect(targets.to_vec(), options).await,
         }
     }
 
@@ -210,8 +223,14 @@ impl Tail {
 
     /// Keeps the cached tail current with long polls. Stops when a reply exceeds
     /// [`POLLED_BYTES_MAX`] or does not reach the tail, or when no fetch has used the entry during
-    /// a whole poll.
-    async fn poll(&self, client: &Client, mut from: Position) -> Result<(), ClientError> {
+    /// a whole poll. It polls the own node's replica while that is current, and stops as soon as
+    /// it no longer is.
+    async fn poll(
+        &self,
+        client: &Client,
+        own: &OwnReplicas,
+        mut from: Position,
+    ) -> Result<(), ClientError> {
         let mut options = ReadOptions {
             bytes_max: POLLED_BYTES_MAX as u32,
             wait: POLL_TIME,
@@ -219,7 +238,15 @@ impl Tail {
         };
         while self.shared.is_wanted.swap(false, Ordering::Relaxed) || !self.shared.entry.is_closed()
         {
-            let read = client.read_stored(from, options).await?;
+            let read = if own.is_current(self.log.group()) {
+                let client = own.poller(self.isolation).await?.of_log(self.log);
+                tokio::select! {
+                    read = client.read_stored(from, options) => read?,
+                    () = own.lost(self.log.group()) => break,
+                }
+            } else {
+                client.read_stored(from, options).await?
+            };
             let end = self.isolation.end_of(&read);
             let (has_records, goes_on) =
                 (read.next > from, read.next.0 >= end && read.bytes <= POLLED_BYTES_MAX);
@@ -277,31 +304,39 @@ struct Entries {
     added_partitions: usize,
 }
 
+/// The options of a client whose long polls stay pending for a long time.
+pub(crate) fn poll_options(options: &KafkaOptions) -> ClientOptions {
+    ClientOptions {
+        stall_timeout: 2 * POLL_TIME,
+        operation_timeout: 2 * POLL_TIME,
+        inflight_max: POLLS_MAX,
+        ..options.client.clone()
+    }
+}
+
+/// Dedicated clients for long polls, indexed by isolation level.
+#[derive(Debug)]
+pub(crate) struct Pollers([Client; 2]);
+
+impl Pollers {
+    pub(crate) async fn connect(options: &KafkaOptions) -> Result<Pollers, ClientError> {
+        let connect = |level: Isolation| level.connect(&options.targets, poll_options(options));
+        Ok(Pollers([connect(Isolation::Uncommitted).await?, connect(Isolation::Committed).await?]))
+    }
+}
+
 #[derive(Debug)]
 pub(crate) struct Tails {
-    /// Dedicated clients for long polls, which stay pending for a long time.
-    uncommitted: Client,
-    committed: Client,
+    pollers: Pollers,
+    own_replicas: Arc<OwnReplicas>,
     entries: Mutex<Entries>,
     polls: Arc<Semaphore>,
 }
 
 impl Tails {
-    pub(crate) async fn connect(options: &KafkaOptions) -> Result<Tails, ClientError> {
-        let patient = ClientOptions {
-            stall_timeout: 2 * POLL_TIME,
-            operation_timeout: 2 * POLL_TIME,
-            inflight_max: POLLS_MAX,
-            ..options.client.clone()
-        };
-        let uncommitted = Client::connect_uncommitted(&options.targets, patient.clone()).await?;
-        let committed = Client::connect(&options.targets, patient).await?;
-        Ok(Tails {
-            uncommitted,
-            committed,
-            entries: Mutex::default(),
-            polls: Arc::new(Semaphore::new(POLLS_MAX)),
-        })
+    pub(crate) fn new(pollers: Pollers, own_replicas: Arc<OwnReplicas>) -> Tails {
+        let polls = Arc::new(Semaphore::new(POLLS_MAX));
+        Tails { pollers, own_replicas, entries: Mutex::default(), polls }
     }
 
     pub(crate) fn of(&self, topic: Arc<Topic>, isolation: Isolation) -> Arc<TopicTails> {
@@ -350,17 +385,13 @@ impl Tails {
             (before, starts)
         });
         if let Some(permit) = permit.ok().filter(|_| starts) {
-            let client = if tail.isolation == Isolation::Committed {
-                &self.committed
-            } else {
-                &self.uncommitted
-            };
-            let (tail, client) = (tail.clone(), client.of_log(tail.log));
+            let client = self.pollers.0[tail.isolation as usize].of_log(tail.log);
+            let (tail, own) = (tail.clone(), self.own_replicas.clone());
             tokio::spawn(async move {
                 METRICS.watched_partitions.inc();
                 // Only back off on an error. The waiting fetches then look the log up and report
                 // the error themselves.
-                if tail.poll(&client, Position(seen)).await.is_err() {
+                if tail.poll(&client, &own, Position(seen)).await.is_err() {
                     sleep(LOOKUP_INTERVAL).await;
                 }
                 tail.update(|entry| (entry.bounds.is_current, entry.polled) = (false, None));

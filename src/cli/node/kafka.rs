@@ -26,6 +26,7 @@ pub(crate) struct KafkaPort {
     more: Vec<Listener>,
     args: KafkaPortArgs,
     own_node: Option<NodeId>,
+    zone: Option<String>,
 
     pub(crate) connections_max: u64,
 }
@@ -49,7 +50,12 @@ impl KafkaPort {
         let Some(first) = listeners.next().transpose()? else { return Ok(None) };
         let (more, args) = (listeners.collect::<Result<_, _>>()?, args.clone());
         let connections_max = permit_connections();
-        Ok(Some(KafkaPort { first, more, args, own_node, connections_max }))
+        Ok(Some(KafkaPort { first, more, args, own_node, zone: None, connections_max }))
+    }
+
+    /// Sets the zone of the surrounding node, which clients see as the broker's rack.
+    pub(crate) fn in_zone(self, zone: Option<String>) -> KafkaPort {
+        KafkaPort { zone, ..self }
     }
 
     /// Serves the same cluster as the other gateways of the process, with the same security.
@@ -70,6 +76,8 @@ impl KafkaPort {
             targets: others.targets.clone(),
             client: others.client.clone(),
             own_node: self.own_node,
+            own_address: others.own_node.clone(),
+            zone: self.zone,
             advertised,
             partitions: self.args.kafka_partitions.unwrap_or(1),
             creates_topics: !self.args.kafka_no_auto_create,

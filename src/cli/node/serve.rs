@@ -176,6 +176,7 @@ pub(crate) fn run(
     let own = own.and_then(|(_, address)| address.parse::<HostPort>().ok());
     let own_address = own.as_ref().map(ToString::to_string);
     let kafka = KafkaPort::bind(&options.kafka, Some((identity.node, own)))?;
+    let kafka = kafka.map(|port| port.in_zone(options.placement.zone.clone()));
     let io = backend::choose(options.io, |why| warn!("{why}"));
 
     let of_kafka = kafka.as_ref().map_or(0, |port| port.connections_max);

@@ -8,6 +8,7 @@ pub(crate) mod client;
 mod compaction;
 mod consumer_protocol;
 mod fetch_sessions;
+mod follower_fetch;
 mod groups;
 mod leader_epochs;
 mod limits;

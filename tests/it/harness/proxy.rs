@@ -6,7 +6,7 @@
 
 use std::io::{Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
-use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU16, AtomicU32, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -31,6 +31,9 @@ pub(crate) struct Proxies {
     ignores_clients: Arc<AtomicBool>,
     /// How long each byte takes from one node to another, in nanoseconds.
     byte_ns: Arc<AtomicU32>,
+    /// The id of the node that cannot reach its peers, or 0.
+    isolated: Arc<AtomicU16>,
+    bytes_to_clients: Arc<AtomicUsize>,
     flows: Arc<Mutex<Vec<Flow>>>,
 }
 
@@ -75,6 +78,27 @@ impl Proxies {
         self.ignores_clients.store(true, Ordering::Relaxed);
     }
 
+    /// Like [`Proxies::ignore_clients`], but also for the clients that are already connected.
+    pub(crate) fn silence_clients(&self) {
+        self.ignore_clients();
+        let flows = self.flows.lock().expect("nobody panics with it");
+        for flow in flows.iter().filter(|flow| flow.from.is_none()) {
+            flow.dead.store(true, Ordering::Relaxed);
+        }
+    }
+
+    /// Silences all present and future connections between this node and its peers. `None` lets new
+    /// connections work again.
+    pub(crate) fn cut_off(&self, node: Option<u16>) {
+        self.isolated.store(node.unwrap_or(0), Ordering::Relaxed);
+        self.silence(|from, to| node == Some(from) || node == Some(to));
+    }
+
+    /// How many bytes the nodes have sent to clients through the proxies.
+    pub(crate) fn bytes_to_clients(&self) -> usize {
+        self.bytes_to_clients.load(Ordering::Relaxed)
+    }
+
     /// From now on, each connection between two nodes carries at most this much.
     pub(crate) fn limit_peers(&self, bytes_per_s: u32) {
         self.byte_ns.store(1_000_000_000 / bytes_per_s, Ordering::Relaxed);
@@ -116,15 +140,18 @@ impl Proxies {
                 },
             }
         };
-        let dead = Arc::new(AtomicBool::new(false));
+        let isolated = self.isolated.load(Ordering::Relaxed);
+        let is_cut_off = from.is_some_and(|from| [from, to].contains(&isolated));
+        let dead = Arc::new(AtomicBool::new(is_cut_off));
         let flow = Flow { from, to, dead: dead.clone() };
         self.flows.lock().expect("nobody panics with it").push(flow);
         let back = (far.try_clone(), near.try_clone());
         if let (Ok(far), Ok(near)) = back {
-            let dead = dead.clone();
-            std::thread::spawn(move || pump(far, near, &dead, None));
+            let (dead, sent) =
+                (dead.clone(), from.is_none().then(|| self.bytes_to_clients.clone()));
+            std::thread::spawn(move || pump(far, near, &dead, None, sent.as_deref()));
         }
-        pump(near, far, &dead, from.map(|_| &*self.byte_ns));
+        pump(near, far, &dead, from.map(|_| &*self.byte_ns), None);
     }
 
     /// Makes every flow between nodes that stands die, for which `which` holds: told who dialled,
@@ -138,10 +165,19 @@ impl Proxies {
 }
 
 /// Passes on what arrives, until either side ends; of a dead flow nothing, not even its end.
-fn pump(mut from: TcpStream, mut to: TcpStream, dead: &AtomicBool, byte_ns: Option<&AtomicU32>) {
+fn pump(
+    mut from: TcpStream,
+    mut to: TcpStream,
+    dead: &AtomicBool,
+    byte_ns: Option<&AtomicU32>,
+    counter: Option<&AtomicUsize>,
+) {
     let mut buffer = vec![0; 64 * 1024];
     loop {
         let count = from.read(&mut buffer).unwrap_or(0);
+        if let Some(counter) = counter {
+            counter.fetch_add(count, Ordering::Relaxed);
+        }
         let byte_ns = byte_ns.map_or(0, |time| time.load(Ordering::Relaxed));
         std::thread::sleep(Duration::from_nanos(count as u64) * byte_ns);
         let is_dead = dead.load(Ordering::Relaxed);

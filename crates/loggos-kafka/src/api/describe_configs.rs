@@ -139,7 +139,10 @@ fn broker_entries(caller: &Caller, cluster: &Cluster, id: &str) -> Vec<Entry> {
         Entry::fixed("delete.topic.enable", Kind::Boolean, true),
         Entry::fixed("num.partitions", Kind::Int(1), options.partitions),
     ];
-    fixed.into_iter().chain(stored).collect()
+    let broker = cluster.brokers.iter().find(|broker| broker.id.to_string() == id);
+    let rack = broker.and_then(|broker| broker.rack.as_ref());
+    let rack = rack.map(|rack| Entry::fixed("broker.rack", Kind::Text, rack));
+    fixed.into_iter().chain(rack).chain(stored).collect()
 }
 
 fn describe(

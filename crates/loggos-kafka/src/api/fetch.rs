@@ -4,6 +4,7 @@ mod partition;
 mod pauses;
 mod read_ahead;
 mod rotation;
+mod routes;
 mod session;
 mod wanted;
 
@@ -14,6 +15,7 @@ use futures_util::stream::FuturesUnordered;
 use loggos_gateway_common::metrics::METRICS;
 use partition::Partition;
 pub(crate) use rotation::Rotation;
+use routes::Routes;
 use session::{Named, Session, SessionFields};
 use tokio::time::{Instant, sleep_until, timeout_at};
 use wanted::WantedTopic;
@@ -43,6 +45,8 @@ pub(crate) struct Fetch {
     bytes_min: usize,
     bytes_max: usize,
     isolation: Isolation,
+    /// The consumer's `client.rack`, or an empty string.
+    rack: String,
     /// The request's session fields and partitions, until they have been turned into `topics`.
     request: Option<(SessionFields, Named)>,
     topics: Vec<WantedTopic>,
@@ -60,7 +64,9 @@ impl Fetch {
         let bytes_max = (input.i32()?.max(1) as usize).min(RESPONSE_BYTES_MAX);
         let isolation = Isolation::decode(input)?;
         let (request, topics) = (Some(SessionFields::decode(input)?), Vec::new());
-        Ok(Fetch { wait, bytes_min, bytes_max, isolation, request, topics, partitions: Vec::new() })
+        let rack = input.since(11, Reader::nullable_string)?.flatten().unwrap_or_default();
+        let partitions = Vec::new();
+        Ok(Fetch { wait, bytes_min, bytes_max, isolation, rack, request, topics, partitions })
     }
 
     /// Reads the partitions, waiting for records if necessary, and writes the response. Returns the
@@ -106,13 +112,17 @@ impl Fetch {
             for topic in &mut self.topics {
                 topic.activate(caller, &rotation.pauses, &mut self.partitions).await;
             }
-            self.find_bounds(caller).await;
-            let ration = caller.account.budgets.fetches.ration(RESPONSE_BYTES_MAX);
-            let bytes_max = self.bytes_max.min(ration.max(RESPONSE_BYTES_MIN));
-            self.partitions
-                .iter_mut()
-                .for_each(|partition| partition.is_rationed = ration < RESPONSE_BYTES_MAX / 4);
-            let (bytes, memory) = rotation.read(caller, &mut self.partitions, bytes_max).await;
+            let routes = self.route(caller, rotation).await;
+            // On a node that is cut off, lookups and reads would take long to time out.
+            let read = tokio::select! {
+                biased;
+                read = self.read(caller, rotation) => Some(read),
+                () = routes.outdated(&caller.app) => None,
+            };
+            let Some((bytes, bytes_max, memory)) = read else {
+                self.partitions.iter_mut().for_each(Partition::discard_records);
+                continue;
+            };
             let is_due = is_starting || bytes >= self.bytes_min || Instant::now() >= deadline;
             if is_due || !self.partitions.iter().all(Partition::may_wait) {
                 if caller.account.count(Usage::ReadBytes, bytes).is_none() {
@@ -136,10 +146,47 @@ impl Fetch {
             for (tail, seen) in idle.chain(self.partitions.iter().filter_map(Partition::awaited)) {
                 changes.push(caller.app.tails.changed(tail, seen));
             }
-            if let Ok(None) = timeout_at(deadline, changes.next()).await {
-                sleep_until(deadline).await;
+            tokio::select! {
+                biased;
+                Some(()) = changes.next() => {}
+                () = routes.outdated(&caller.app) => {}
+                () = sleep_until(deadline) => {}
             }
         }
+    }
+
+    /// Redirects or refuses the partitions that the consumer should read from another broker.
+    async fn route(&mut self, caller: &Caller, rotation: &mut Rotation) -> Routes {
+        if self.rack.is_empty() {
+            return Routes::default();
+        }
+        let active = self.partitions.iter().filter_map(|partition| Some(partition.log()?.group()));
+        let groups = self.topics.iter().flat_map(WantedTopic::idle_groups).chain(active).collect();
+        let routes = Box::pin(Routes::find(&caller.app, &self.rack, groups)).await;
+        if routes.diverts_any() {
+            let past = &mut rotation.redirects;
+            self.partitions.iter_mut().for_each(|partition| partition.follow(&routes, past));
+            for topic in &mut self.topics {
+                topic.divert_idle(&routes, past, &mut self.partitions);
+            }
+        }
+        routes
+    }
+
+    /// Returns the size of the records, the size limit that applied, and their memory.
+    async fn read(
+        &mut self,
+        caller: &Caller,
+        rotation: &mut Rotation,
+    ) -> (usize, usize, Reservation) {
+        self.find_bounds(caller).await;
+        let ration = caller.account.budgets.fetches.ration(RESPONSE_BYTES_MAX);
+        let bytes_max = self.bytes_max.min(ration.max(RESPONSE_BYTES_MIN));
+        self.partitions
+            .iter_mut()
+            .for_each(|partition| partition.is_rationed = ration < RESPONSE_BYTES_MAX / 4);
+        let (bytes, memory) = rotation.read(caller, &mut self.partitions, bytes_max).await;
+        (bytes, bytes_max, memory)
     }
 
     async fn find_bounds(&mut self, caller: &Caller) {

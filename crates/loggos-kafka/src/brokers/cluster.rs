@@ -20,13 +20,13 @@ pub(crate) struct Broker {
     /// The advertised addresses of the broker's additional listeners.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub more_addresses: Vec<(String, u16)>,
-    /// The zone of the broker's node. It comes from the map, and not from the registry.
-    #[serde(skip)]
+    /// The zone of the broker's node. With placement on, the map overrides the registry.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rack: Option<String>,
 }
 
 /// A hash that must stay the same in every release, so that gateways agree during an upgrade.
-fn stable_hash(text: &str) -> i32 {
+pub(super) fn stable_hash(text: &str) -> i32 {
     let digest = digest(&SHA256, text.as_bytes());
     i32::from_be_bytes(*digest.as_ref().first_chunk().expect("4 of 32 bytes"))
 }
@@ -56,7 +56,9 @@ impl Broker {
     }
 
     pub(super) fn set_rack(&mut self, map: &ClusterMap) {
-        self.rack = self.node_in(map).and_then(|node| map.zone_of(&node.host).cloned());
+        if let Some(zone) = self.node_in(map).and_then(|node| map.zone_of(&node.host)) {
+            self.rack = Some(zone.clone());
+        }
     }
 
     /// Whether the broker's node is silent or has left. An id that the map has yet to assign

@@ -19,6 +19,9 @@ const FAILOVER_TIME_MAX: Duration = Duration::from_millis(500);
 pub(super) const READ_TIME_MAX: Duration = Duration::from_secs(3);
 /// A member that its leader has not heard from for this long counts as down.
 const SILENCE_MS_MAX: u64 = 1000;
+/// A member that is more slots than this behind its leader counts as lagging. Members report their
+/// progress only with heartbeats, so a busy one always seems somewhat behind.
+const LAG_SLOTS_MAX: u64 = 10_000;
 
 /// A Paxos group as one of its members sees it, with node ids as broker ids.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -28,6 +31,8 @@ pub(crate) struct GroupView {
     /// The members that store records, which excludes witnesses.
     pub replicas: Vec<i32>,
     pub down: Vec<i32>,
+    /// The members that are known to be far behind the leader.
+    pub lagging: Vec<i32>,
     /// The feature level permits leader epochs.
     pub has_epochs: bool,
     /// When the gateway lost contact with the leader, if it has not found a running one since.
@@ -46,11 +51,16 @@ impl GroupView {
                 && member.id != status.node
                 && member.last_contact_ms > Some(SILENCE_MS_MAX)
         };
+        let lags = |member: &MemberStatus| {
+            status.leader == Some(status.node)
+                && member.chosen.is_some_and(|of| status.chosen.saturating_sub(of) > LAG_SLOTS_MAX)
+        };
         GroupView {
             leader: status.leader.map(i32::from),
             members: ids(&|_| true),
             replicas: ids(&|member| member.role != MemberRole::Witness),
             down: ids(&|member| !member.connected || is_silent(member)),
+            lagging: ids(&lags),
             has_epochs: status.feature_level >= FenceGuard::FEATURE_LEVEL,
             leader_lost_at: None,
         }
@@ -137,6 +147,16 @@ mod tests {
             .to_vec();
         let view = GroupView::of_voters(&NodeStatus { members, ..Default::default() });
         assert_eq!((view.replicas, view.down), (vec![1], vec![1]));
+    }
+
+    #[test]
+    fn only_the_leader_knows_which_members_lag() {
+        let members = [(1, 20_000), (2, 19_000), (3, 9_000)]
+            .map(|(id, chosen)| MemberStatus { id, chosen: Some(chosen), ..Default::default() })
+            .to_vec();
+        let status = NodeStatus { members, leader: Some(1), chosen: 20_000, ..Default::default() };
+        let lagging = |node| GroupView::of(&NodeStatus { node, ..status.clone() }).lagging;
+        assert_eq!([1, 2].map(lagging), [vec![3], vec![]]);
     }
 
     #[test]

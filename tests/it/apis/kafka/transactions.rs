@@ -77,7 +77,7 @@ fn first_partition(mut response: Reader) -> Reader {
     response
 }
 
-struct Producer {
+pub(super) struct Producer {
     kafka: Kafka,
     /// Whether it uses the protocol of KIP-890.
     is_new: bool,
@@ -86,7 +86,7 @@ struct Producer {
 }
 
 impl Producer {
-    fn start(broker: &str, is_new: bool) -> Producer {
+    pub(super) fn start(broker: &str, is_new: bool) -> Producer {
         let mut kafka = Kafka::connect(broker);
         let user = retried(|| {
             let mut response = ask(&mut kafka, 22, 2, |out| {
@@ -107,7 +107,7 @@ impl Producer {
         })
     }
 
-    fn send(&mut self, index: i32) -> Result<i64, i16> {
+    pub(super) fn send(&mut self, index: i32) -> Result<i64, i16> {
         if !self.is_new {
             let topics = |out: &mut Writer| {
                 out.structs(["t"], |out, topic| {
@@ -172,7 +172,7 @@ impl Producer {
         Ok(())
     }
 
-    fn end(&mut self, commits: bool) -> Result<(), i16> {
+    pub(super) fn end(&mut self, commits: bool) -> Result<(), i16> {
         retried(|| self.try_end(commits))
     }
 }
@@ -202,7 +202,7 @@ fn fetch(kafka: &mut Kafka, index: i32, is_committed: bool) -> (i64, Vec<i64>) {
 }
 
 /// Waits until committed consumers can read a partition up to `end`, and returns their offsets.
-fn committed_up_to(kafka: &mut Kafka, index: i32, end: i64) -> Vec<i64> {
+pub(super) fn committed_up_to(kafka: &mut Kafka, index: i32, end: i64) -> Vec<i64> {
     wait_for("the outcome arrives", || Some(fetch(kafka, index, true)).filter(|of| of.0 == end)).1
 }
 

@@ -11,6 +11,7 @@ use tokio::time::{Instant, timeout};
 
 use super::pauses::Pauses;
 use super::read_ahead::{Chunk, Read, ReadAhead};
+use super::routes::{Diversion, Redirects, Routes};
 use crate::api::topic_lookup::TopicKey;
 use crate::caller::{Caller, partition_failure};
 use crate::error::Code;
@@ -69,6 +70,8 @@ pub(super) struct Partition {
     is_paused: bool,
     /// Set if a read from the object store has failed: the log, and the duration of that read.
     store_failure: Option<(LogId, Duration)>,
+    /// The broker that the consumer should read from. The response then has no records.
+    preferred_replica: Option<i32>,
 }
 
 impl Partition {
@@ -94,6 +97,7 @@ impl Partition {
             is_rationed: false,
             records: Fetched::none(offset),
             store_failure: None,
+            preferred_replica: None,
         }
     }
 
@@ -130,6 +134,28 @@ impl Partition {
 
     pub(super) fn fail(&mut self, code: Code) {
         self.source = Err(code);
+    }
+
+    pub(super) fn follow(&mut self, routes: &Routes, past: &mut Redirects) {
+        let log = self.log().filter(|_| self.preferred_replica.is_none());
+        if let Some(diversion) = log.and_then(|log| routes.of(log, self.offset, past)) {
+            self.divert(diversion);
+        }
+    }
+
+    /// A redirected partition still gets its bounds. Clients distrust a follower's
+    /// `OFFSET_OUT_OF_RANGE` and ask the leader, which must therefore report it too.
+    pub(super) fn divert(&mut self, diversion: Diversion) {
+        self.discard_records();
+        match diversion {
+            Diversion::Redirect(broker) => self.preferred_replica = Some(broker),
+            Diversion::Refuse => self.fail(Code::NotLeaderOrFollower),
+        }
+    }
+
+    /// Whether the partition has neither an error nor a redirect.
+    fn is_served(&self) -> bool {
+        self.source.is_ok() && self.preferred_replica.is_none()
     }
 
     /// Marks the partition as failed. Returns false if the error means that the cluster is
@@ -218,13 +244,12 @@ impl Partition {
     }
 
     pub(super) fn has_records(&self) -> bool {
-        self.source.is_ok() && !self.is_paused && self.records.next < self.bounds.tail
+        self.is_served() && !self.is_paused && self.records.next < self.bounds.tail
     }
 
-    /// Whether the partition has neither an error nor more records to return, so the fetch may
-    /// wait.
+    /// Whether the partition has nothing more to return, so the fetch may wait.
     pub(super) fn may_wait(&self) -> bool {
-        self.source.is_ok() && (self.is_paused || self.records.next >= self.bounds.tail)
+        self.is_served() && (self.is_paused || self.records.next >= self.bounds.tail)
     }
 
     /// The cached bounds to watch while the fetch waits, and the tail that it has seen.
@@ -238,6 +263,7 @@ impl Partition {
     pub(super) fn watch_if_idle(&self, caller: &Caller) {
         if let Ok((_, tail)) = &self.source
             && self.was_looked_up
+            && self.preferred_replica.is_none()
             && self.offset == self.bounds.tail
         {
             caller.app.tails.watch(tail, self.offset);
@@ -249,6 +275,8 @@ impl Partition {
         let (topic, tail) = self.source.as_ref().ok()?;
         Some(Read {
             client: caller.account.reader(tail.isolation)?.of_log(tail.log),
+            app: caller.app.clone(),
+            account: caller.account.clone(),
             isolation: tail.isolation,
             offset: self.records.next,
             bytes_max: bytes_max.min(self.bytes_max),
@@ -328,6 +356,11 @@ impl Partition {
         self.records.size()
     }
 
+    /// Whether the response has records or a redirect, which a session must not leave out.
+    pub(super) fn has_payload(&self) -> bool {
+        self.size() > 0 || self.preferred_replica.is_some()
+    }
+
     pub(super) fn discard_records(&mut self) {
         self.records = Fetched::none(self.offset);
     }
@@ -339,7 +372,9 @@ impl Partition {
 
     pub(super) fn write(&mut self, out: &mut Writer) {
         let code = self.source.as_ref().map_or_else(|code| code.counted(), |_| Code::None);
-        write_bounds(out, self.index, code, self.bounds.first..self.bounds.tail, self.bounds.high);
+        let Bounds { first, tail, high, .. } = self.bounds;
+        let preferred_replica = self.preferred_replica.filter(|_| code == Code::None);
+        write_bounds(out, self.index, code, first..tail, high, preferred_replica);
         std::mem::take(&mut self.records).write(out);
     }
 }
@@ -352,6 +387,7 @@ pub(super) fn write_bounds(
     code: Code,
     bounds: Range<u64>,
     high: u64,
+    preferred_replica: Option<i32>,
 ) {
     let offset = |position: u64| if code == Code::None { position as i64 } else { -1 };
     out.i32(index);
@@ -360,5 +396,5 @@ pub(super) fn write_bounds(
     out.i64(offset(bounds.end)); // The last stable offset.
     out.since(5, |out| out.i64(offset(bounds.start)));
     out.empty_array(); // There is no list of aborted transactions, because their records are gaps.
-    out.since(11, |out| out.i32(-1)); // There is no preferred replica.
+    out.since(11, |out| out.i32(preferred_replica.unwrap_or(-1)));
 }

@@ -2,21 +2,29 @@
 //!
 //! Clients send one fetch at a time, so the disk would otherwise be idle while the client works.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use loggos_client::stored::StoredRead;
 use loggos_client::tier::ReadError;
-use loggos_client::{Client, ClientError, LogId, Position, ReadLevel, ReadOptions};
+use loggos_client::{
+    Client, ClientError, ClientOptions, ErrorCode, LogId, Position, ReadLevel, ReadOptions,
+};
 use loggos_protocol::OVERSIZE_RECORD_BYTES_MAX;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
+use crate::accounts::Account;
+use crate::app::App;
 use crate::budget::Reservation;
 use crate::records::Fetched;
 use crate::tails::Isolation;
 
 /// Prefetched records are dropped if no fetch claims them within this time.
 const KEEP_TIME: Duration = Duration::from_secs(1);
+
+/// How long the own node may take over a read. A node answers sooner even if its store does not.
+const OWN_READ_TIME_MAX: Duration = Duration::from_secs(5);
 
 /// After this many reads within one gap, a fetch returns a marker instead of the next record.
 const GAP_READS_MAX: u32 = 1024;
@@ -30,7 +38,10 @@ pub(super) struct Chunk {
 
 /// One read of a partition's log.
 pub(super) struct Read {
+    /// The client for the log, unless the own node's replica is current.
     pub(super) client: Client,
+    pub(super) app: Arc<App>,
+    pub(super) account: Arc<Account>,
     pub(super) isolation: Isolation,
     pub(super) offset: u64,
     pub(super) bytes_max: usize,
@@ -41,17 +52,54 @@ pub(super) struct Read {
 }
 
 impl Read {
+    /// Prefers the own node's replica. Any error comes from the cluster's usual client.
+    pub(super) async fn run(mut self, level: ReadLevel) -> Result<Chunk, ReadError> {
+        let (app, client, offset) = (self.app.clone(), self.client.clone(), self.offset);
+        let (own, group) = (&app.own_replicas, client.log().group());
+        let mut is_own_faulty = false;
+        if own.is_current(group) {
+            tokio::select! {
+                read = Box::pin(self.run_at_own_node(level)) => match read {
+                    Ok(chunk) => return Ok(chunk),
+                    Err(error) => is_own_faulty = !is_over_limit(&error),
+                },
+                () = own.lost(group) => {}
+            }
+            self.offset = offset;
+        }
+        let chunk = self.run_with(&client, level).await?;
+        if is_own_faulty {
+            own.suspend(group);
+        }
+        Ok(chunk)
+    }
+
+    async fn run_at_own_node(&mut self, level: ReadLevel) -> Result<Chunk, ReadError> {
+        let Read { app, account, .. } = &*self;
+        let options = || ClientOptions {
+            operation_timeout: OWN_READ_TIME_MAX,
+            ..account.credential.client_options(&app.options.client)
+        };
+        let client = app.own_replicas.client(&account.own_clients, self.isolation, options).await;
+        let client = client.map_err(ReadError::Other)?.of_log(self.client.log());
+        self.run_with(&client, level).await
+    }
+
     /// Reads on past a gap, because some clients, such as kafka-go, would deliver the gap's marker
     /// to the application as a record.
-    pub(super) async fn run(mut self, mut level: ReadLevel) -> Result<Chunk, ReadError> {
+    async fn run_with(
+        &mut self,
+        client: &Client,
+        mut level: ReadLevel,
+    ) -> Result<Chunk, ReadError> {
         let (mut expands, mut gap_reads) = (false, 0);
         loop {
             let (from, bytes_max) = (Position(self.offset), self.bytes_max as u32);
             let options = ReadOptions { level, bytes_max, ..Default::default() };
             let read = if expands {
-                self.client.try_read(from, options).await.map(StoredRead::from)
+                client.try_read(from, options).await.map(StoredRead::from)
             } else {
-                self.client.try_read_stored(from, options).await
+                client.try_read_stored(from, options).await
             };
             let may_lag = match &read {
                 Ok(read) => read.parts.is_empty(),
@@ -92,6 +140,16 @@ impl Read {
             self.is_rationed && records.size() > self.bytes_max && records.next > self.offset + 1;
         !must_split && (self.accepts_zstd || !records.has_zstd)
     }
+}
+
+/// Whether a node has turned the caller away, which says nothing about its replica.
+fn is_over_limit(error: &ReadError) -> bool {
+    matches!(
+        error,
+        ReadError::Other(
+            ClientError::Refused { .. } | ClientError::Server { code: ErrorCode::Overloaded, .. }
+        )
+    )
 }
 
 /// A background read for the next fetch. Its task drops the records after [`KEEP_TIME`].

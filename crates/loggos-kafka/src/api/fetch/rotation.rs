@@ -10,6 +10,7 @@ use loggos_protocol::OVERSIZE_RECORD_BYTES_MAX;
 use super::partition::Partition;
 use super::pauses::Pauses;
 use super::read_ahead::ReadAhead;
+use super::routes::Redirects;
 use super::session::Session;
 use crate::budget::{Reservation, SHARE_BYTES};
 use crate::caller::Caller;
@@ -38,6 +39,7 @@ pub(crate) struct Rotation {
     /// The largest number of partitions in any fetch so far.
     partitions_max: usize,
     pub(super) pauses: Pauses,
+    pub(super) redirects: Redirects,
     pub(super) session: Option<Session>,
 }
 

@@ -43,7 +43,7 @@ impl SessionFields {
         let mut fields = SessionFields { version: input.version, id, epoch, forgotten: Vec::new() };
         let named =
             input.structs(|input| Ok((read_key(input)?, input.structs(Wanted::decode)?)))?;
-        if fields.is_incremental() {
+        if input.version >= 7 {
             fields.forgotten =
                 input.structs(|input| Ok((read_key(input)?, input.array(Reader::i32)?)))?;
         }

@@ -5,10 +5,11 @@
 
 use std::sync::Arc;
 
-use loggos_client::Action;
+use loggos_client::{Action, GroupId};
 
 use super::partition::{Partition, Wanted, write_bounds};
 use super::pauses::Pauses;
+use super::routes::{Redirects, Routes};
 use super::session::Session;
 use crate::api::topic_lookup::TopicKey;
 use crate::caller::Caller;
@@ -103,6 +104,34 @@ impl WantedTopic {
         }
     }
 
+    /// The Paxos groups of the idle partitions, with repetitions.
+    pub(super) fn idle_groups(&self) -> impl Iterator<Item = GroupId> {
+        self.idle().map(|(tail, _)| tail.log.group())
+    }
+
+    /// Adds a [`Partition`] to `active` for each idle one that this broker should not serve.
+    pub(super) fn divert_idle(
+        &mut self,
+        routes: &Routes,
+        past: &mut Redirects,
+        active: &mut Vec<Partition>,
+    ) {
+        let Some(tails) = &self.tails else { return };
+        for (wanted, progress) in &mut self.partitions {
+            if let Progress::Idle { .. } = progress
+                && let Some(tail) = tails.get(wanted.index)
+                && let Some(diversion) = routes.of(tail.log, wanted.offset, past)
+            {
+                let (source, bounds) = (Ok((tails.topic.clone(), tail.clone())), Bounds::default());
+                let mut partition =
+                    Partition::new(*wanted, source, bounds, self.accepts_zstd, &Pauses::default());
+                partition.divert(diversion);
+                *progress = Progress::Active(active.len());
+                active.push(partition);
+            }
+        }
+    }
+
     /// The cached bounds and the tail of each idle partition.
     pub(super) fn idle(&self) -> impl Iterator<Item = (&Tail, u64)> {
         let idle = self.partitions.iter().filter(|(_, of)| matches!(of, Progress::Idle { .. }));
@@ -117,7 +146,7 @@ impl WantedTopic {
         self.partitions.retain(|(wanted, progress)| match *progress {
             Progress::Idle { first } => known.report(wanted.index, Some(first..wanted.offset)),
             Progress::Active(at) => {
-                known.report(wanted.index, active[at].reported_bounds()) || active[at].size() > 0
+                known.report(wanted.index, active[at].reported_bounds()) || active[at].has_payload()
             }
             Progress::New => unreachable!("`activate` has run"),
         });
@@ -133,7 +162,7 @@ impl WantedTopic {
             Progress::Idle { first } => {
                 let high =
                     self.tails.as_ref().and_then(|of| of.get(wanted.index)).map_or(0, Tail::high);
-                write_bounds(out, wanted.index, Code::None, first..wanted.offset, high);
+                write_bounds(out, wanted.index, Code::None, first..wanted.offset, high, None);
                 out.bytes(&[]);
             }
             Progress::Active(at) => active[at].write(out),
