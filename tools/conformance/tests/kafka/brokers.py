@@ -35,6 +35,11 @@ def unique(prefix):
     return f"{prefix}-{uuid.uuid4().hex[:8]}"
 
 
+def zone_of(node):
+    """librdkafka's suite expects these names."""
+    return f"RACK{node}"
+
+
 def flags(config):
     """librdkafka's settings, as its programs take them."""
     return [f"-X{name}={value}" for name, value in config.items()]
@@ -43,6 +48,17 @@ def flags(config):
 def properties(path, config):
     path.write_text("".join(f"{name}={value}\n" for name, value in config.items()))
     return path
+
+
+def java_config(cluster):
+    """The settings with which Java's client connects."""
+    config = {"bootstrap.servers": cluster.bootstrap}
+    if cluster.secure:
+        login = f'required username="test" password="{cluster.token.read_text()}";'
+        config |= {"security.protocol": "SASL_SSL", "ssl.truststore.type": "PEM",
+                   "ssl.truststore.location": cluster.ca, "sasl.mechanism": "PLAIN",
+                   "sasl.jaas.config": f"org.apache.kafka.common.security.plain.PlainLoginModule {login}"}
+    return config
 
 
 def deliver(producer, topic, records):
@@ -101,9 +117,9 @@ class Cluster(Brokers):
     TUNING = ("--busy-poll=0", "--heartbeat-interval=250", "--election-timeout=2500")
     PREALLOCATION = ("--preallocate-bytes=0",)
 
-    def __init__(self, *serve_flags, secure=False, groups=1, program=PROGRAM):
+    def __init__(self, *serve_flags, secure=False, groups=1, has_zones=False, program=PROGRAM):
         super().__init__()
-        self.program = program
+        self.program, self.has_zones = program, has_zones
         self.native, self.kafka, self.http = ({node: address() for node in NODES} for _ in range(3))
         self.serve_flags, self.secure, self.groups, self.processes = serve_flags, secure, groups, {}
         self.bootstrap = ",".join(self.kafka.values())
@@ -136,7 +152,8 @@ class Cluster(Brokers):
                f"--root-token-file={self.token}"]
         self.processes[node] = self.spawn(
             node, self.program, "serve", f"--data={stem}", *self.PREALLOCATION, f"--kafka={self.kafka[node]}",
-            f"--http={self.http[node]}", *self.TUNING, *self.serve_flags, *tls * self.secure)
+            f"--http={self.http[node]}", *self.TUNING, *self.serve_flags, *tls * self.secure,
+            *[f"--zone={zone_of(node)}"] * self.has_zones)
 
     def assert_running(self):
         ended = {node: process.poll() for node, process in self.processes.items() if process.poll() is not None}

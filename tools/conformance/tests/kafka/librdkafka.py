@@ -35,7 +35,8 @@ class Job(NamedTuple):
 
     @property
     def setup(self):
-        return self.scenario, self.rule.get("secure", False) or self.subtest.rstrip(":") in self.rule.get("with_acls", [])
+        needs_acls = self.subtest.rstrip(":") in self.rule.get("with_acls", [])
+        return self.scenario, self.rule.get("secure", needs_acls), self.rule.get("zones", False)
 
 
 def broker_tests():
@@ -149,12 +150,12 @@ def main():
     LOGS.mkdir(exist_ok=True)
     with ExitStack() as stack:
         setups = {}
-        for scenario, secure in {job.setup for job in jobs}:
+        for scenario, secure, has_zones in {job.setup for job in jobs}:
             flags = ["--kafka-no-auto-create"] * (scenario == "noautocreate")
-            cluster = stack.enter_context(Cluster("--kafka-partitions=4", *flags, secure=secure))
+            cluster = stack.enter_context(Cluster("--kafka-partitions=4", *flags, secure=secure, has_zones=has_zones))
             stack.callback(cluster.assert_running)
             # The suite stretches its timeouts by this factor when it runs tests in parallel itself.
-            setups[scenario, secure] = environment(cluster, 1 + args.jobs / 3, args.protocol)
+            setups[scenario, secure, has_zones] = environment(cluster, 1 + args.jobs / 3, args.protocol)
         results = Counter()
         for is_alone, width in [(False, args.jobs), (True, 1)]:
             with ThreadPoolExecutor(width) as pool:

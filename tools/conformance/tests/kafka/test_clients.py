@@ -3,7 +3,7 @@
 import json
 
 import kafka
-from brokers import HERE, JAVA, flags, properties, unique
+from brokers import HERE, JAVA, flags, java_config, properties, unique
 from processes import run
 
 
@@ -24,13 +24,7 @@ def test_kcat(cluster):
 
 
 def test_java(cluster, tmp_path):
-    config = {"bootstrap.servers": cluster.bootstrap}
-    if cluster.secure:
-        login = f'required username="test" password="{cluster.token.read_text()}";'
-        config |= {"security.protocol": "SASL_SSL", "ssl.truststore.type": "PEM",
-                   "ssl.truststore.location": cluster.ca, "sasl.mechanism": "PLAIN",
-                   "sasl.jaas.config": f"org.apache.kafka.common.security.plain.PlainLoginModule {login}"}
-    done = run(JAVA, HERE / "JavaClient.java", properties(tmp_path / "client", config), check=False)
+    done = run(JAVA, HERE / "JavaClient.java", properties(tmp_path / "client", java_config(cluster)), check=False)
     assert done.returncode == 0, done.stdout + done.stderr
 
 
