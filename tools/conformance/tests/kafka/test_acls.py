@@ -4,7 +4,7 @@ import json
 
 import kafka
 import pytest
-from brokers import HERE, JAVA, deliver, flags, properties, unique
+from brokers import HERE, JAVA, Cluster, deliver, flags, properties, unique
 from confluent_kafka import ConsumerGroupTopicPartitions, KafkaError, KafkaException
 from confluent_kafka.admin import (
     AclBinding,
@@ -28,8 +28,16 @@ def results(futures):
     return [future.result(60) for future in futures.values()]
 
 
+@pytest.fixture
+def fresh():
+    """The programs for Java and kafkajs use fixed names, so they run only once in a cluster."""
+    with Cluster(secure=True) as cluster:
+        yield cluster
+
+
 @pytest.mark.parametrize("mechanism", MECHANISMS)
-def test_every_client_logs_in(secure, mechanism, tmp_path):
+def test_every_client_logs_in(fresh, mechanism, tmp_path):
+    secure = fresh
     name, secret, login = user(secure, "--allow=admin", mechanism=mechanism)
     topic = secure.topic()
     assert deliver(secure.producer(login), topic, [{}]) == [0]
