@@ -114,10 +114,15 @@ impl Point {
         self.logs.iter().map(|log| log.log).collect()
     }
 
-    /// The logs, each with the tail from which the next point continues it.
+    /// The position from which the next point continues one of this point's logs.
+    pub(crate) fn stable_position(&self, log: &LogStatus) -> u64 {
+        self.transactions.stable.get(&log.log).copied().unwrap_or(log.tail)
+    }
+
+    /// The logs, each with its [`Point::stable_position`] as its tail.
     pub(crate) fn stable_logs(&self) -> Vec<LogStatus> {
-        let tail = |log: &LogStatus| *self.transactions.stable.get(&log.log).unwrap_or(&log.tail);
-        self.logs.iter().map(|log| LogStatus { tail: tail(log), ..log.clone() }).collect()
+        let stable = |log: &LogStatus| LogStatus { tail: self.stable_position(log), ..log.clone() };
+        self.logs.iter().map(stable).collect()
     }
 
     /// Extends `ended_ms` to cover a saved record's timestamp, unless that lies in the future.

@@ -2,7 +2,7 @@
 
 mod group_end;
 mod reads;
-mod transactions;
+pub(crate) mod transactions;
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};

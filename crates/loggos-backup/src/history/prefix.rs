@@ -68,7 +68,7 @@ fn tail_of(logs: &[LogStatus], id: u32) -> u64 {
 
 /// The position from which the next point continues this log.
 fn stable_in(point: &Point, id: u32) -> u64 {
-    point.transactions.stable.get(&id).copied().unwrap_or_else(|| tail_of(&point.logs, id))
+    point.logs.iter().find(|log| log.log == id).map_or(0, |log| point.stable_position(log))
 }
 
 /// Updates `found` to the saved record at each log's `wanted` position. A log that has a gap there

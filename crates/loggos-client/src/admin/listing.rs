@@ -14,6 +14,7 @@ use loggos_protocol::transaction::{
 use tokio::task::{JoinError, JoinSet};
 
 use crate::client::bad_answer;
+use crate::client::transactions::unexpected;
 use crate::network::session::{Operation, Reply};
 use crate::{Client, ClientError, ErrorCode, GroupId, LogStatus, ReadLevel};
 
@@ -34,13 +35,17 @@ pub(super) struct GroupListing {
 /// Lists the client's group. A request about transactions goes only to a group that has refused the
 /// ordinary listing, because an older node would close the connection on it.
 pub(super) async fn list_group(client: &Client) -> Result<GroupListing, ClientError> {
-    match list_without_transactions(client).await {
-        Err(ClientError::Server { code: ErrorCode::Unsupported, .. }) => {}
-        listed => return Ok(GroupListing { logs: listed?, ..GroupListing::default() }),
-    }
-    let mut restarts = 0;
+    let (mut has_transactions, mut restarts) = (false, 0);
     loop {
-        match Box::pin(list_pages(client)).await {
+        let listed = if has_transactions {
+            Box::pin(list_pages(client)).await
+        } else {
+            list_without_transactions(client).await
+        };
+        match listed {
+            Err(ClientError::Server { code: ErrorCode::Unsupported, .. }) if !has_transactions => {
+                has_transactions = true;
+            }
             // A node keeps the listing for one connection, which ends if its replica moves away.
             Err(ClientError::Server { code: ErrorCode::BadRequest, .. })
                 if restarts < LISTING_RESTARTS_MAX =>
@@ -53,24 +58,13 @@ pub(super) async fn list_group(client: &Client) -> Result<GroupListing, ClientEr
 }
 
 /// The listing of a group that has never used transactions. Other groups refuse it.
-async fn list_without_transactions(client: &Client) -> Result<Vec<LogStatus>, ClientError> {
-    let (mut all, level) = (Vec::<LogStatus>::new(), ReadLevel::ReadIndex);
-    let mut restarts = 0;
+async fn list_without_transactions(client: &Client) -> Result<GroupListing, ClientError> {
+    let (mut listing, level) = (GroupListing::default(), ReadLevel::ReadIndex);
     loop {
-        let after = all.last().map(|log| log.name.clone()).unwrap_or_default();
-        let page = client.ask(&Operation::ListLogs { after, logs_max: u32::MAX, level }).await;
-        // A node keeps the listing for one connection, which ends if its replica moves away.
-        if matches!(page, Err(ClientError::Server { code: ErrorCode::BadRequest, .. }))
-            && !all.is_empty()
-            && restarts < LISTING_RESTARTS_MAX
-        {
-            all.clear();
-            restarts += 1;
-            continue;
-        }
-        match page? {
-            (Reply::Logs(logs), _) if logs.is_empty() => return Ok(all),
-            (Reply::Logs(logs), _) => all.extend(logs),
+        let after = listing.logs.last().map(|log| log.name.clone()).unwrap_or_default();
+        match client.ask(&Operation::ListLogs { after, logs_max: u32::MAX, level }).await? {
+            (Reply::Logs(logs), _) if logs.is_empty() => return Ok(listing),
+            (Reply::Logs(logs), _) => listing.logs.extend(logs),
             (other, target) => return Err(bad_answer(target, &other)),
         }
     }
@@ -82,10 +76,7 @@ async fn list_pages(client: &Client) -> Result<GroupListing, ClientError> {
     loop {
         let page = match client.ask_transactions(TransactionRequest::Listing(number)).await? {
             TransactionReply::Listing(page) => page,
-            other => {
-                let (target, why) = ("a node".to_owned(), format!("{other:?}"));
-                return Err(ClientError::BadAnswer { target, why });
-            }
+            other => return Err(unexpected(&other)),
         };
         if *slot.get_or_insert(page.slot) != page.slot {
             let text = "the listing was interrupted: start it again".to_owned();
@@ -111,8 +102,7 @@ pub(super) async fn list_paused(
     let mut groups = stages.concat();
     groups.sort_unstable();
     for _ in 0..PAUSES_MAX {
-        let nonce = client.for_keys().0.transport.draw_client_nonce();
-        let nonce = (nonce ^ nonce >> 64) as u64;
+        let nonce = client.draw_nonce();
         let mut paused = BTreeMap::new();
         // The first group makes concurrent backups take turns, instead of each pausing some groups.
         for some in <[_; 2]>::from(groups.split_at(1)) {

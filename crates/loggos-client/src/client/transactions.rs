@@ -24,7 +24,7 @@ use crate::{
 
 const LISTING_TIME_MAX: Duration = Duration::from_secs(2);
 
-fn unexpected(reply: &TransactionReply) -> ClientError {
+pub(crate) fn unexpected(reply: &TransactionReply) -> ClientError {
     ClientError::BadAnswer { target: "a node".to_owned(), why: format!("{reply:?}") }
 }
 
@@ -51,8 +51,7 @@ impl Client {
     /// [`ClientError`]
     pub async fn stable_position(&self, level: ReadLevel) -> Result<Position, ClientError> {
         let options = ReadOptions { level, ..ReadOptions::default() };
-        let batch = self.read(BEYOND_EVERY_TAIL, options).await?;
-        Ok(batch.marks().stable.unwrap_or(batch.tail()))
+        Ok(self.read(BEYOND_EVERY_TAIL, options).await?.stable())
     }
 
     /// The open transactions, the oldest first, and up to 100 of each group.
@@ -97,6 +96,12 @@ impl Client {
     pub async fn may_have_transactions(&self) -> Result<bool, ClientError> {
         Ok(self.inner.has_transactions.load(Ordering::Relaxed)
             || self.status().await?.feature_level >= FEATURE_LEVEL)
+    }
+
+    /// A random number that identifies a claim or a pause, and its retries.
+    pub(crate) fn draw_nonce(&self) -> u64 {
+        let random = self.for_keys().0.transport.draw_client_nonce();
+        (random ^ random >> 64) as u64
     }
 
     /// Sends a request to this client's group.

@@ -82,7 +82,7 @@ impl Stream {
         else {
             return false;
         };
-        batch.marks().stable.is_some_and(|stable| stable <= position)
+        batch.stable() <= position && position < batch.tail()
     }
 
     /// Returns consumed bytes as credit, once enough have accumulated to justify a frame. This

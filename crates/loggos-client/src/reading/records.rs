@@ -139,6 +139,11 @@ impl RecordBatch {
         self.gaps.as_ref().map(|gaps| gaps.marks).unwrap_or_default()
     }
 
+    /// The log's stable position when the batch was read.
+    pub(crate) fn stable(&self) -> Position {
+        self.marks().stable.unwrap_or(self.tail())
+    }
+
     /// The timestamps of the first and the last position. Those of gaps do not decrease either.
     pub(crate) fn arrivals_ms(&self) -> (u64, u64) {
         let all = || Timestamps::new(&self.timestamps).runs().map(|(_, ms)| ms);

@@ -1,5 +1,8 @@
 //! If a node accepts connections or requests but never replies, the client tries another node.
 
+use loggos_protocol::sparse::Marks;
+use loggos_protocol::transaction::BEYOND_EVERY_TAIL;
+
 use super::*;
 
 /// The operation timeout. It is shorter than [`TEST_TIMEOUT`], so a call that waits on a silent
@@ -175,6 +178,42 @@ async fn follower_leaves_a_node_that_withholds_records() {
         let mut served = Served::welcome(&listener, &welcome);
         let got = served.next();
         served.answer_records(&got, &["r0"], 1);
+        let got = served.next();
+        assert!(matches!(got, Got::Unfollow { .. }), "{got:?}");
+    });
+    let client = Client::connect([address], options()).await.unwrap();
+    let mut follower = client.follow(Position(0));
+    assert_eq!(follower.next().await.unwrap().bytes, "r0");
+    drop((follower, client));
+    tokio::task::spawn_blocking(move || join(server)).await.unwrap();
+}
+
+/// Every node would hold these records back, so changing nodes would not help.
+#[tokio::test]
+async fn follower_stays_behind_an_open_transaction() {
+    let (address, server) = alone(|listener, welcome| {
+        let mut served = Served::welcome(&listener, &welcome);
+        let follow = served.next();
+        let (mut block, first, tail) = (Vec::new(), BEYOND_EVERY_TAIL, Position(1));
+        Marks { stable: Some(Position(0)), ..Marks::default() }.encode(&mut block);
+        // Without the transaction, the subscriber would leave after two checks.
+        for _ in 0..3 {
+            let got = served.next();
+            assert!(matches!(got, Got::Tail { .. }), "{got:?}");
+            served.answer(&Response::TailReply { request: got.id(), tail });
+            let got = served.next();
+            assert!(got.asks_for_stable_position(), "{got:?}");
+            let (request, block, timestamps) = (got.id(), &block[..], Timestamps::default());
+            served.answer(&Response::Records {
+                request,
+                first,
+                records: 0,
+                tail,
+                block,
+                timestamps,
+            });
+        }
+        served.answer_records(&follow, &["r0"], 1);
         let got = served.next();
         assert!(matches!(got, Got::Unfollow { .. }), "{got:?}");
     });

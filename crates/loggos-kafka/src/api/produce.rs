@@ -71,7 +71,6 @@ impl Produce {
         let topics = input.structs(|input| Ok((input.topic_name()?, input.structs(partition)?)))?;
         let refusal = match &transactional_id {
             None => Some(Code::UnsupportedVersion.because("Produce needs version 3 or later")),
-
             _ if (-1..=1).contains(&acks) => None,
             _ => Some(Code::InvalidRequiredAcks.because("acks must be 0, 1 or all")),
         };

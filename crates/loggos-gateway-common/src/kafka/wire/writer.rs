@@ -14,7 +14,7 @@ pub struct Writer {
     /// The version of the message.
     pub version: i16,
     is_flexible: bool,
-    /// The current structure's tagged field (tag 0), kept until [`Writer::tags`] writes it.
+    /// The current structure's tagged fields, from tag 0 on, until [`Writer::tags`] writes them.
     tagged: Vec<Bytes>,
 }
 

@@ -23,7 +23,6 @@ struct Collected {
     due: DueLog,
     /// The aborted records, which are uploaded as gaps.
     aborted: Option<Arc<Ranges>>,
-
     /// The range of records collected so far. Its `end` is the next record to collect.
     eviction: Eviction,
     /// Whether the round still collects records of this log.
