@@ -12,10 +12,12 @@
 //! A record is trimmed only after its replacement is durable. In the other order, a crash between
 //! the two steps would lose the table.
 
+use loggos_client::stored::{Part, StoredRead};
 use loggos_client::{
     AppendError, AppendOptions, AsRecord, Client, ClientError, FenceToken, LOST_HEADER, LogConfig,
     LogId, Position, ProduceError, ReadLevel, ReadOptions, Record,
 };
+use loggos_protocol::kafka::READ_FOR_COPY;
 use loggos_protocol::transaction::Transactor;
 
 /// State that is built from a log's records.
@@ -43,8 +45,8 @@ pub enum Until {
     Tail,
     /// At this position, which must not be beyond the tail.
     Exactly(Position),
-    /// Like `Exactly`, but later records are applied too if the last read has returned them.
-    AtLeast(Position),
+    /// Like `Exactly`, but does not wait for open transactions, whose records are applied too.
+    WithUndecided(Position),
 }
 
 /// A table's log, and the position up to which its records have been applied in memory.
@@ -93,31 +95,49 @@ impl TableLog {
     pub async fn replay<S: Replay>(&mut self, state: &mut S, until: Until) -> Result<(), S::Error> {
         let end = match until {
             Until::Tail => None,
-            Until::Exactly(end) | Until::AtLeast(end) => Some(end),
+            Until::Exactly(end) | Until::WithUndecided(end) => Some(end),
         };
         while end.is_none_or(|end| self.next < end) {
-            let batch = match self.client.read(self.next, ReadOptions::default()).await {
+            let read = match self.read(until).await {
                 Err(ClientError::Trimmed { first }) => {
                     state.restart(first)?;
                     self.next = first;
                     continue;
                 }
-                batch => batch?,
+                read => read?,
             };
-            for record in batch.iter().take_while(|it| until != Until::Exactly(it.position)) {
-                let position = record.position;
-                if record.headers.get(LOST_HEADER).is_some() {
-                    state.skip_lost(position);
-                } else {
-                    state.apply(record)?;
+            for part in &read.parts {
+                let Part::Records(batch) = part else {
+                    let target = format!("log {}", self.client.log());
+                    let why = format!("a Kafka batch at or after position {}", self.next);
+                    return Err(ClientError::BadAnswer { target, why }.into());
+                };
+                for record in batch.iter().take_while(|it| end.is_none_or(|end| it.position < end))
+                {
+                    let position = record.position;
+                    if record.headers.get(LOST_HEADER).is_some() {
+                        state.skip_lost(position);
+                    } else {
+                        state.apply(record)?;
+                    }
+                    self.next = position.plus(1);
                 }
-                self.next = position.plus(1);
             }
-            if until == Until::Tail && self.next >= batch.tail() {
+            // The read may have ended with a gap.
+            self.next = end.map_or(read.next, |end| end.min(read.next));
+            if until == Until::Tail && self.next >= read.tail {
                 break;
             }
         }
         Ok(())
+    }
+
+    async fn read(&self, until: Until) -> Result<StoredRead, ClientError> {
+        if let Until::WithUndecided(_) = until {
+            let options = ReadOptions { records_max: READ_FOR_COPY, ..ReadOptions::default() };
+            return self.client.read_stored(self.next, options).await;
+        }
+        Ok(self.client.read(self.next, ReadOptions::default()).await?.into())
     }
 
     /// Appends records if the log still ends at [`TableLog::next`], and moves past them. They are
@@ -173,12 +193,13 @@ impl TableLog {
     }
 
     /// Calls `write` to append a snapshot of the table as of [`TableLog::next`]. If that succeeds,
-    /// trims the records before that position.
+    /// trims the records before that position, or before `kept` if the snapshot lacks that record.
     pub async fn rewrite<T, E: From<ClientError> + From<AppendError>>(
         &mut self,
+        kept: Option<Position>,
         write: impl AsyncFnOnce(&mut TableLog) -> Result<T, AppendError>,
     ) -> Result<T, E> {
-        let covered = self.next;
+        let covered = kept.unwrap_or(self.next);
         let written = write(self).await?;
         self.trim(covered).await?;
         Ok(written)

@@ -7,11 +7,9 @@ mod record;
 mod stored;
 mod values;
 
-use loggos_client::stored::Part;
-use loggos_client::{
-    Client, ClientError, LOST_HEADER, LogId, LogStatus, Position, ReadLevel, ReadOptions,
-};
-use loggos_protocol::kafka::READ_FOR_COPY;
+use std::ops::Range;
+
+use loggos_client::{Client, ClientError, LogId, LogStatus, Position, ReadLevel};
 
 pub use self::names::{SHARDS, log_name, scope_name, shard_of};
 pub use self::offsets::{METADATA_BYTES_MAX, Offsets, RECORD_OFFSETS_MAX, changes};
@@ -21,6 +19,7 @@ pub use self::stored::{Stored, StoredGroup, StoredMember, find_member, take_form
 pub use self::values::{
     ENTRY_BYTES, Header, Identity, Offset, OffsetsByTopic, Partitions, Profile, State, TopicOffsets,
 };
+use crate::table_log::{Replay, TableLog, Until};
 
 const LEVEL: ReadLevel = ReadLevel::ReadIndex;
 /// How many times to restart reading a shard whose log is trimmed during the read.
@@ -42,32 +41,36 @@ pub async fn read_shard(client: &Client, shard: usize) -> Result<Stored, ClientE
 /// transactions, whose offsets become pending. Fails if unread records are trimmed meanwhile.
 pub async fn replay(client: &Client, status: &LogStatus) -> Result<Stored, ClientError> {
     let log = client.of_log(LogId(status.log));
-    let invalid = |position: Position, why: &dyn std::fmt::Display| ClientError::BadAnswer {
-        target: format!("the log {}", status.name),
-        why: format!("record {position}: {why}"),
-    };
     // Ask before reading. In the other order, a record could be read, and then abort unnoticed.
     let open = log.outcomes(log.stable_position(LEVEL).await?.0..status.tail).await?.open;
-    let options = ReadOptions { records_max: READ_FOR_COPY, ..ReadOptions::default() };
-    let (mut stored, mut next) = (Stored::default(), Position(status.first));
-    while next.0 < status.tail {
-        let read = log.read_stored(next, options).await?;
-        for part in &read.parts {
-            let Part::Records(batch) = part else { return Err(invalid(next, &"a Kafka batch")) };
-            let records = batch.iter().take_while(|record| record.position.0 < status.tail);
-            for record in records.filter(|record| record.headers.get(LOST_HEADER).is_none()) {
-                // Skipping an invalid record could lose an offset commit.
-                let position = record.position;
-                let decoded =
-                    Record::decode(record.bytes).map_err(|why| invalid(position, &why))?;
-                if offsets::covers(&open, position.0) {
-                    stored.replay_undecided(position.0, decoded);
-                } else {
-                    stored.replay(decoded);
-                }
-            }
+    let mut shard = ShardReplay { log_name: &status.name, open, stored: Stored::default() };
+    let mut log = TableLog::new(log, None, Position(status.first));
+    log.replay(&mut shard, Until::WithUndecided(Position(status.tail))).await?;
+    Ok(shard.stored)
+}
+
+struct ShardReplay<'a> {
+    log_name: &'a str,
+    /// The positions of the undecided records.
+    open: Vec<Range<u64>>,
+    stored: Stored,
+}
+
+impl Replay for ShardReplay<'_> {
+    type Error = ClientError;
+
+    /// An invalid record is an error, because skipping it could lose an offset commit.
+    fn apply(&mut self, record: loggos_client::Record) -> Result<(), ClientError> {
+        let position = record.position;
+        let decoded = Record::decode(record.bytes).map_err(|why| ClientError::BadAnswer {
+            target: format!("the log {}", self.log_name),
+            why: format!("record {position}: {why}"),
+        })?;
+        if offsets::covers(&self.open, position.0) {
+            self.stored.replay_undecided(position.0, decoded);
+        } else {
+            self.stored.replay(decoded);
         }
-        next = read.next;
+        Ok(())
     }
-    Ok(stored)
 }

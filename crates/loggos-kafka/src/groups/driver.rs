@@ -197,7 +197,7 @@ impl Driver {
                 }
             }
 
-            if store.wants_snapshot() {
+            if store.wants_snapshot(|| coordinator.undecided().is_some()) {
                 let first_pending = coordinator.undecided().map(|positions| positions.start);
                 store.rewrite(&coordinator.snapshot(), first_pending).await?;
             }

@@ -36,6 +36,8 @@ pub(super) struct Store {
     /// The total size of the log's retained records, including the last snapshot.
     bytes: usize,
     snapshot_bytes: usize,
+    /// Whether a pending offset has held back the last trim. `bytes` omits the records it kept.
+    is_held_back: bool,
 }
 
 impl Store {
@@ -53,7 +55,7 @@ impl Store {
         // takeover record with the same fence, this coordinator's appends would wrongly still
         // succeed.
         let (stored, bytes) = (replay(client, &status).await?, status.bytes as usize);
-        Ok((Store { log, settings, bytes, snapshot_bytes: 0 }, stored))
+        Ok((Store { log, settings, bytes, snapshot_bytes: 0, is_held_back: false }, stored))
     }
 
     /// Appends the records, and returns once they are durable.
@@ -89,8 +91,11 @@ impl Store {
         if tail == self.log.next() { Ok(()) } else { Err(StoreError::Deposed) }
     }
 
-    pub(super) fn wants_snapshot(&self) -> bool {
+    /// A trim that was held back is made up for once no offset is pending. Otherwise an idle shard
+    /// would keep those records long after the transaction's deadline.
+    pub(super) fn wants_snapshot(&self, has_pending: impl FnOnce() -> bool) -> bool {
         self.bytes > 2 * self.snapshot_bytes + self.settings.slack_bytes
+            || (self.is_held_back && !has_pending())
     }
 
     /// Appends a snapshot. Once the whole snapshot is durable, trims the earlier records. A pending
@@ -100,10 +105,11 @@ impl Store {
         snapshot: &[Record],
         first_pending: Option<u64>,
     ) -> Result<(), StoreError> {
-        let covered = first_pending.map_or(self.log.next(), Position);
-        self.snapshot_bytes = append_in_batches(&mut self.log, snapshot, &self.settings).await?;
-        self.log.trim(covered).await?;
-        self.bytes = self.snapshot_bytes;
+        let (kept, settings) = (first_pending.map(Position), &self.settings);
+        let write =
+            async move |log: &mut TableLog| append_in_batches(log, snapshot, settings).await;
+        self.snapshot_bytes = self.log.rewrite::<_, StoreError>(kept, write).await?;
+        (self.bytes, self.is_held_back) = (self.snapshot_bytes, kept.is_some());
         Ok(())
     }
 }

@@ -3,14 +3,15 @@
 use std::io::{ErrorKind, Read};
 use std::time::Duration;
 
-use loggos_client::ProducerBatch;
+use loggos_client::{ProducerBatch, ReadLevel};
 use loggos_kafka::Code;
 use loggos_kafka::records::BatchWriter;
 use loggos_kafka::wire::{Reader, Writer};
+use loggos_protocol::internal_logs::KAFKA_GROUPS_PREFIX;
 use loggos_protocol::kafka::fields::{Header, TRANSACTION_FLAGS, at};
 
 use super::client::{Kafka, batch, record, start_formatted};
-use crate::harness::{Cluster, wait_for};
+use crate::harness::{Cluster, free_address, wait_for};
 
 const ID: &str = "app";
 const GROUP: &str = "workers";
@@ -293,6 +294,63 @@ fn a_producer_is_disconnected_only_if_its_announced_offsets_do_not_arrive() {
     other.end(true).unwrap();
     assert_eq!(settled_offset(&broker), 20);
     assert_eq!(committed_up_to(&mut other.kafka, 0, 1), [0]);
+}
+
+#[test]
+fn a_backup_has_pending_offsets_only_once_they_have_committed() {
+    let (cluster, broker) = start();
+    let set = cluster.dir.path().join("set").display().to_string();
+    let mut producer = Producer::start(&broker, true);
+    // A restore lowers offsets that lie beyond their partition's end.
+    assert_eq!([producer.send(0), producer.send(0)], [Ok(0), Ok(1)]);
+    for offset in [1, 2] {
+        producer.send_offset(offset).unwrap();
+        if offset == 2 {
+            cluster.command(&format!("backup --to {set}")).unwrap();
+        }
+        producer.end(true).unwrap();
+    }
+    cluster.command(&format!("backup --to {set}")).unwrap();
+    for (point, offset) in [(1, 1), (2, 2)] {
+        let mut target = Cluster::start(1);
+        target.command(&format!("restore --from {set} --point {point}")).unwrap();
+        let broker = free_address();
+        target.kill_node(0);
+        target.start_node_with(0, &["--kafka", &broker]);
+        // A broker registers only on demand, such as for ListGroups.
+        Kafka::connect(&broker).call(16, 0, |_| {});
+        assert_eq!(stable_offset(&broker), Ok(offset));
+    }
+}
+
+#[test]
+fn a_trim_that_a_pending_offset_has_held_back_follows_its_transaction() {
+    let (cluster, broker) = start();
+    let (client, mut producer) = (cluster.client(), Producer::start(&broker, true));
+    producer.send_offset(10).unwrap();
+    let shard = || {
+        let logs = client.list_logs(ReadLevel::ReadIndex).unwrap();
+        logs.into_iter().find(|log| log.name.starts_with(KAFKA_GROUPS_PREFIX)).unwrap()
+    };
+    let (pending, metadata) = (shard().tail - 1, "m".repeat(4096));
+    // These commits are enough for one snapshot, but not for two.
+    for offset in 0..150 {
+        let response = ask(&mut producer.kafka, 8, 8, |out| {
+            out.string(GROUP);
+            out.i32(-1);
+            [Some(""), None].into_iter().for_each(|member| out.nullable_string(member));
+            one_partition(out, 1, |out| {
+                out.i64(offset);
+                out.i32(-1);
+                out.string(&metadata);
+            });
+        });
+        checked(&mut first_partition(response)).unwrap();
+    }
+    assert_eq!(shard().first, pending);
+    producer.end(true).unwrap();
+    wait_for("the idle shard is trimmed", || (shard().first > pending + 150).then_some(()));
+    assert_eq!(settled_offset(&broker), 10);
 }
 
 #[test]

@@ -121,7 +121,9 @@ impl<V: Value> Contents<V> {
     pub(super) async fn compact(&mut self) -> Result<(), ReplicaError> {
         let json = serde_json::to_vec(&Vec::from_iter(&self.rows)).expect("rows are plain data");
         self.log
-            .rewrite(async move |log| snapshot::write(log.client(), log.next(), 0, json).await)
+            .rewrite(None, async move |log| {
+                snapshot::write(log.client(), log.next(), 0, json).await
+            })
             .await
     }
 }
