@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use loggos_client::{Client, ClientError, ClientOptions, NodeId};
+use loggos_client::{Client, ClientError, ClientOptions, ErrorCode, NodeId};
 use loggos_node::server::{Board, Errand, Inquiry, InquiryReply};
 use loggos_protocol::mail::MailRequest;
 use loggos_protocol::placement::{ClusterMap, PlacementReply};
@@ -94,8 +94,13 @@ impl Courier {
             Errand::Deliver { era, to, parcel } => {
                 let (sender, receiver) =
                     (self.cluster.of_group(parcel.from), self.cluster.of_group(to));
-                let reply = receiver.ask_mail(MailRequest::Deliver(era, parcel)).await?;
-                if let Some(PlacementReply::Received(count)) = reply {
+                let reply = receiver.ask_mail(MailRequest::Deliver(era, parcel)).await;
+                // An interrupted upgrade may have left the receiver at a lower feature level. The
+                // parcel would then block its outbox, including any revocation behind it.
+                if let Err(ClientError::Server { code: ErrorCode::Unsupported, .. }) = reply {
+                    return self.cluster.raise_group(to).await;
+                }
+                if let Some(PlacementReply::Received(count)) = reply? {
                     sender.ask_mail(MailRequest::Acknowledge(era, to, count)).await?;
                 }
             }
