@@ -82,7 +82,9 @@ impl From<ClientError> for TransactionError {
 
 fn refused(refusal: TransactionRejection) -> TransactionError {
     let code = match refusal {
-        TransactionRejection::TooManyIds => ErrorCode::LimitReached,
+        TransactionRejection::TooManyIds | TransactionRejection::TooManyOpen => {
+            ErrorCode::LimitReached
+        }
         _ => ErrorCode::Unavailable,
     };
     TransactionError::Aborted(ClientError::Server { code, text: refusal.to_string() })
@@ -194,26 +196,33 @@ impl Transaction {
 
 /// Opens a transaction with these participants, under an idle id or else a new one.
 async fn begin(home: &Client, groups: GroupSet) -> Result<ClaimedId, TransactionError> {
-    let join = |id: &ClaimedId| {
-        home.change_transaction(TransactionChange::Join(id.name.clone(), id.user, groups))
-    };
     let (group, options) = (home.log().group(), home.for_keys().0);
+    let join = async |id: ClaimedId| {
+        let join = TransactionChange::Join(id.name.clone(), id.user, groups);
+        Ok::<_, ClientError>(match home.change_transaction(join).await? {
+            Ok(_) => Ok(id),
+            Err(refusal @ TransactionRejection::TooManyOpen) => {
+                home.idle_ids().lock().entry(group).or_default().push(id);
+                Err(refusal)
+            }
+            Err(refusal) => Err(refusal),
+        })
+    };
     let idle = home.idle_ids().lock().get_mut(&group).and_then(Vec::pop);
     // The home forgets an id that has been idle for long.
     if let Some(id) = idle
-        && join(&id).await?.is_ok()
+        && let joined @ (Ok(_) | Err(TransactionRejection::TooManyOpen)) = join(id).await?
     {
-        return Ok(id);
+        return joined.map_err(refused);
     }
     let random = options.transport.draw_client_nonce();
     let timeout_ms = u64::try_from(options.operation_timeout.as_millis()).unwrap_or(u64::MAX);
     let timeout_ms = timeout_ms.saturating_mul(STEPS).clamp(1, TIMEOUT_MS_MAX);
-    let claim = Claim { nonce: (random ^ random >> 64) as u64, timeout_ms, expected: None };
+    let claim = Claim { nonce: home.draw_nonce(), timeout_ms, expected: None };
     let name = format!("{ID_PREFIX}{group}/{random:032x}");
     let claimed = home.change_transaction(TransactionChange::Claim(name.clone(), claim)).await?;
     let id = ClaimedId { name, user: claimed.map_err(refused)?.transactor };
-    join(&id).await?.map_err(refused)?;
-    Ok(id)
+    join(id).await?.map_err(refused)
 }
 
 /// # Appending to several logs atomically

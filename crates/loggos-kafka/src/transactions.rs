@@ -121,6 +121,7 @@ fn code_of_refusal(refusal: TransactionRejection) -> Code {
         // A client that is still waiting retries, and then reaches the current transaction.
         TransactionRejection::Stale
         | TransactionRejection::TooManyIds
+        | TransactionRejection::TooManyOpen
         | TransactionRejection::PauseLapsed => Code::CoordinatorLoadInProgress,
     }
 }

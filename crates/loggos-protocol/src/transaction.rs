@@ -185,6 +185,9 @@ pub enum TransactionChange {
     /// Ends that pause. It is refused if such a transaction has committed in the meantime. Both
     /// replies have the pause's start as their number, which reveals a repeated `Pause`.
     Resume(u64),
+    /// Aborts the transactions with the nearest deadlines, even if they are not overdue. The leader
+    /// proposes this when a full disk has no room to end them one by one.
+    AbortMany,
 }
 
 impl TransactionChange {
@@ -201,7 +204,9 @@ impl TransactionChange {
             TransactionChange::Pause(_) | TransactionChange::Resume(_) => {
                 token.permits(Action::Read, "*")
             }
-            TransactionChange::Abort(_) | TransactionChange::Expire => token.has(Action::Admin),
+            TransactionChange::Abort(_)
+            | TransactionChange::Expire
+            | TransactionChange::AbortMany => token.has(Action::Admin),
             change => change.id().is_some_and(|id| permits(token, id)),
         }
     }
@@ -245,6 +250,8 @@ pub enum TransactionRejection {
     NotOwner,
     #[error("a transaction has committed during the pause")]
     PauseLapsed,
+    #[error("this access token has too many open transactions that span groups")]
+    TooManyOpen,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -322,7 +329,8 @@ pub struct IdReport {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct OpenTransaction {
-    /// The transactional id. Those of Kafka's producers begin with `kafka-transactions/`.
+    /// The transactional id. Those of Kafka's producers begin with `kafka-transactions/`. Any
+    /// other id is shown only to administrators, and is otherwise replaced by `hidden/HOME/NUMBER`.
     pub id: String,
     /// The group that decides the transaction.
     pub home: u16,
@@ -370,7 +378,7 @@ encode_structs! {
 encode_enums! {
     TransactionChange {
         0 Claim(id, claim), 1 Join(id, user, groups), 2 End(id, user, ending), 3 Abort(id),
-        4 Expire, 5 Pause(backup), 6 Resume(backup)
+        4 Expire, 5 Pause(backup), 6 Resume(backup), 7 AbortMany
     }
     TransactionMessage { 0 Begin(of), 1 End(producer, number, commits), 2 Ask(of) }
     TransactionRequest {

@@ -53,6 +53,7 @@ use crate::parts::coverage::Branch;
 use loggos_base::rng::Rng;
 use loggos_base::{FenceToken, LogId, Position, Sequence, SessionId, Slot, SlotLayout};
 use loggos_node::wire::ErrorCode;
+use loggos_protocol::internal_logs::is_internal;
 use loggos_state::SessionLimits;
 
 /// The result of a command, as its client gets it.
@@ -454,7 +455,8 @@ impl Model {
             return refused(ErrorCode::NoSuchLog, 0);
         };
         if let Some(user) = append.transactor
-            && let Some(rejection) = self.transactions.reject(user, append.log, log.tail.0)
+            && let Some(rejection) =
+                self.transactions.reject(user, (append.log, is_internal(&log.name)), log.tail.0)
         {
             return rejection;
         }

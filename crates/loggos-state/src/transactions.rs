@@ -38,7 +38,8 @@ pub struct TransactionLimits {
     pub protected_ms: u64,
     /// One of Kafka's ids is forgotten once it has been idle for this long.
     pub retention_ms: u64,
-    /// The maximum number of ranges of undecided and aborted records in a group.
+    /// The number of ranges of undecided and aborted records at which a group's table is full. Each
+    /// log may still have a few then.
     pub ranges_max: usize,
 }
 

@@ -9,6 +9,7 @@ mod input;
 mod log_names;
 mod mail;
 mod placement;
+mod ration;
 mod requests;
 mod spanning_runs;
 mod tier;

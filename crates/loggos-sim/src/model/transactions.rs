@@ -77,17 +77,25 @@ impl Transactions {
     /// How many ranges one log may have.
     fn share(&self) -> usize {
         let (counts, all) = (self.range_counts(), self.limits.ranges_max);
-        if counts.values().sum::<usize>() < all / 2 {
+        let total = counts.values().sum::<usize>();
+        if total < all / 2 {
             return all / 4;
+        }
+        if total >= all {
+            return (all / 262_144).max(1);
         }
         (all / 2 / counts.len()).min(all / 4).max(all >> 14).max(1)
     }
 
     /// The result of a transactional append at `tail`, if it is rejected.
-    pub(super) fn reject(&mut self, user: Transactor, log: LogId, tail: u64) -> Option<Decision> {
-        let counts = self.range_counts();
-        let is_full = counts.values().sum::<usize>() >= self.limits.ranges_max
-            || counts.get(&log).is_some_and(|count| *count >= self.share());
+    pub(super) fn reject(
+        &mut self,
+        user: Transactor,
+        (log, is_internal): (LogId, bool),
+        tail: u64,
+    ) -> Option<Decision> {
+        let share = self.share().max(usize::from(is_internal) * self.limits.ranges_max / 512);
+        let is_full = self.range_counts().get(&log).is_some_and(|count| *count >= share);
         let continues = |id: &Id| {
             id.written.get(&log).and_then(Positions::last).is_some_and(|last| last + 1 == tail)
         };

@@ -1,7 +1,7 @@
 //! Applies the appends and the outcomes of [`crate::transactions`] to the logs.
 
 use loggos_base::{GroupId, LogId, Position};
-use loggos_protocol::internal_logs::takes_transactions;
+use loggos_protocol::internal_logs::{is_internal, takes_transactions};
 use loggos_protocol::kv::Reader;
 use loggos_protocol::transaction::Transactor;
 
@@ -33,10 +33,9 @@ impl Logs {
         append: impl FnOnce(&mut Logs) -> AppendResult,
     ) -> AppendResult {
         let tail = self.tail(log).ok_or(AppendRejection::NoSuchLog(log))?;
-        if !self.name(log).is_some_and(takes_transactions) {
-            return Err(AppendRejection::Denied);
-        }
-        self.participant.admit(user, log, tail).map_err(AppendRejection::Producer)?;
+        let name = self.name(log).filter(|name| takes_transactions(name));
+        let is_internal = is_internal(name.ok_or(AppendRejection::Denied)?);
+        self.participant.admit(user, log, tail, is_internal).map_err(AppendRejection::Producer)?;
         let appended @ PositionRange { first, records } = append(self)?;
         if records > 0 {
             self.participant.note_append(user.producer, log, first..first.plus(records.into()));

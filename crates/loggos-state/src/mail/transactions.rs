@@ -9,9 +9,9 @@ use crate::outcome::{CommandOutcome, MailOutcome};
 use crate::transactions::{Context, Coordinator, Rejection};
 
 impl Tables<'_> {
-    fn context(&self) -> Context {
+    fn context(&self, group: GroupId) -> Context {
         let (token, time_ms, timestamp_ms) = (self.token, self.time_ms, self.now_ms);
-        Context { token, time_ms, timestamp_ms, messages: Vec::new() }
+        Context { group, token, time_ms, timestamp_ms, messages: Vec::new() }
     }
 }
 
@@ -34,7 +34,7 @@ impl Mail {
         {
             return CommandOutcome::Mail(MailOutcome::Full(full));
         }
-        let mut context = at.context();
+        let mut context = at.context(self.postmark.group);
         let result = self.coordinator_mut(at).apply(change, &mut context);
         self.route(context.messages, at);
         match result {
@@ -96,7 +96,7 @@ impl Mail {
         at: &mut Tables<'_>,
     ) {
         let Some(coordinator) = &mut self.coordinator else { return };
-        let mut context = Context { messages: undelivered, ..at.context() };
+        let mut context = Context { messages: undelivered, ..at.context(self.postmark.group) };
         coordinator.begin_era(&mut context);
         self.route(context.messages, at);
         let open = at.logs.transactions().open();

@@ -21,6 +21,9 @@ use crate::snapshot::COUNTER_MAX;
 /// The most rows that one `Expire` handles, so that a mass expiry does not stall the group.
 const EXPIRIES_MAX: usize = 1024;
 
+/// The least that [`Indexes::may_enlist`] divides among the tokens, however low the limit on ids.
+const ENLISTED_MIN: usize = 64;
+
 /// The longest pause of commits for a backup.
 const PAUSE_MS_MAX: u64 = 3000;
 
@@ -30,6 +33,8 @@ const ERA_NUMBERS: u64 = 1 << 40;
 
 /// The inputs of a change, and the messages that result from it.
 pub(crate) struct Context {
+    /// The home itself.
+    pub group: GroupId,
     pub token: TokenId,
     pub time_ms: u64,
     pub timestamp_ms: u64,
@@ -73,10 +78,25 @@ struct Indexes {
     /// Each token's ids, by the log time at which they are forgotten. Kafka's ids are kept for
     /// longer, and have their own set so that each set is also in the order of last use.
     by_owner: BTreeMap<(TokenId, bool), BTreeSet<(u64, String)>>,
+    /// The number of open transactions in each participant: of one owner, and under `None` of all.
+    enlisted: BTreeMap<(GroupId, Option<TokenId>), usize>,
     id_bytes: usize,
 }
 
+/// The entries of [`Indexes::enlisted`] that count an open row.
+fn enlistments(row: &Row) -> impl Iterator<Item = (GroupId, Option<TokenId>)> {
+    row.participants.iter().flat_map(|group| [(group, None), (group, Some(row.owner))])
+}
+
 impl Indexes {
+    /// Whether `owner` may open another transaction in a group other than the home. That group
+    /// cannot refuse a `Begin`, so its homes must bound its table. A token may have only as many
+    /// entries as remain free, which leaves room for other tokens.
+    fn may_enlist(&self, group: GroupId, owner: TokenId) -> bool {
+        let count = |owner| self.enlisted.get(&(group, owner)).copied().unwrap_or(0);
+        count(Some(owner)) + count(None) < (self.limits.ids_max / 8).max(ENLISTED_MIN)
+    }
+
     fn forgotten_ms(&self, id: &str, row: &Row) -> u64 {
         let TransactionLimits { protected_ms, retention_ms, .. } = self.limits;
         row.time_ms + if id.starts_with(KAFKA_PREFIX) { retention_ms } else { protected_ms }
@@ -85,6 +105,7 @@ impl Indexes {
     fn insert(&mut self, id: &str, row: &Row) {
         if row.is_open() {
             self.deadlines.insert((row.time_ms, id.to_owned()));
+            enlistments(row).for_each(|key| *self.enlisted.entry(key).or_default() += 1);
         }
         let key = (self.forgotten_ms(id, row), id.to_owned());
         self.by_owner.entry((row.owner, id.starts_with(KAFKA_PREFIX))).or_default().insert(key);
@@ -92,7 +113,16 @@ impl Indexes {
     }
 
     fn remove(&mut self, id: &str, row: &Row) {
-        self.deadlines.remove(&(row.time_ms, id.to_owned()));
+        if row.is_open() {
+            self.deadlines.remove(&(row.time_ms, id.to_owned()));
+            for key in enlistments(row) {
+                let count = self.enlisted.get_mut(&key).expect("every open row is counted");
+                *count -= 1;
+                if *count == 0 {
+                    self.enlisted.remove(&key);
+                }
+            }
+        }
         let key = (self.forgotten_ms(id, row), id.to_owned());
         let set = (row.owner, id.starts_with(KAFKA_PREFIX));
         let owned = self.by_owner.get_mut(&set).expect("every row is indexed");
@@ -143,6 +173,18 @@ impl Coordinator {
         indexes.deadlines.first().into_iter().chain(indexes.oldest_ids()).map(|(ms, _)| *ms).min()
     }
 
+    /// How many commands it takes to abort the transactions that are overdue at `now_ms`, but no
+    /// more than `commands_max`.
+    pub fn expiries_needed(&self, now_ms: u64, commands_max: usize) -> usize {
+        let overdue = self.indexes.0.deadlines.iter().take_while(|(ms, _)| *ms <= now_ms);
+        overdue.step_by(EXPIRIES_MAX).take(commands_max).count()
+    }
+
+    /// Whether an id belongs to this token, which is the last one that has claimed it.
+    pub fn is_owned_by(&self, id: &str, token: TokenId) -> bool {
+        self.rows.get(id).is_some_and(|row| row.owner == token)
+    }
+
     /// Whether any transaction has yet to be decided.
     pub fn has_open(&self) -> bool {
         !self.indexes.0.deadlines.is_empty()
@@ -177,6 +219,10 @@ impl Coordinator {
             TransactionChange::Abort(id) => Ok(self.time_out(&id, at)?),
             TransactionChange::Expire => {
                 self.expire(at);
+                Ok(Standing::default())
+            }
+            TransactionChange::AbortMany => {
+                self.abort_due(u64::MAX, at);
                 Ok(Standing::default())
             }
             TransactionChange::Pause(backup) => self.pause(backup, at.time_ms),
@@ -281,9 +327,16 @@ impl Coordinator {
         at: &mut Context,
     ) -> Result<Standing, TransactionRejection> {
         let (next, time_ms, timestamp_ms) = (self.last_number + 1, at.time_ms, at.timestamp_ms);
-        let mut added = groups;
+        let (mut added, indexes) = (groups, &self.indexes.0);
+        let owner = self.rows.get(id).ok_or(TransactionRejection::UnknownProducer)?.owner;
+        let is_crowded = |group: &GroupId| *group != at.group && !indexes.may_enlist(*group, owner);
+        let crowded: GroupSet = groups.iter().filter(is_crowded).collect();
         let standing = self.update(id, at, |row| {
             row.check_user(user)?;
+            let joined = if row.is_open() { row.participants } else { GroupSet::default() };
+            if crowded.0 & !joined.0 != 0 {
+                return Err(TransactionRejection::TooManyOpen);
+            }
             if !row.is_open() {
                 (row.stage, row.number, row.began_ms) = (Stage::Open, next, timestamp_ms);
                 (row.time_ms, row.participants) = (time_ms + row.timeout_ms, GroupSet::default());
@@ -323,15 +376,18 @@ impl Coordinator {
         })
     }
 
-    fn expire(&mut self, at: &mut Context) {
-        let now_ms = at.time_ms;
-        let is_due = |(ms, _): &&(u64, String)| *ms <= now_ms;
-        for _ in 0..EXPIRIES_MAX {
-            let Some((_, id)) = self.indexes.0.deadlines.first().filter(is_due).cloned() else {
-                break;
-            };
+    /// Aborts up to [`EXPIRIES_MAX`] transactions whose deadlines are not after `until_ms`.
+    fn abort_due(&mut self, until_ms: u64, at: &mut Context) {
+        let due = self.indexes.0.deadlines.iter().take_while(|(ms, _)| *ms <= until_ms);
+        for (_, id) in Vec::from_iter(due.take(EXPIRIES_MAX).cloned()) {
             self.time_out(&id, at).expect("only open transactions have deadlines");
         }
+    }
+
+    fn expire(&mut self, at: &mut Context) {
+        let now_ms = at.time_ms;
+        self.abort_due(now_ms, at);
+        let is_due = |(ms, _): &&(u64, String)| *ms <= now_ms;
         let idle = self.indexes.0.by_owner.values().flat_map(|ids| ids.iter().take_while(is_due));
         for (_, id) in Vec::from_iter(idle.take(EXPIRIES_MAX).cloned()) {
             self.forget(&id, at);

@@ -66,10 +66,16 @@ impl Indexes {
     }
 
     /// How many ranges a log may have. Once the table is half full, only logs with few may grow.
+    ///
+    /// Even in a full table each log has a share, or one client with many logs could lock out the
+    /// others. That share is so small that any aborted range makes its log due for a sweep.
     fn share(&self) -> usize {
         let all = self.limits.ranges_max;
         if self.total < all / 2 {
             return all / 4;
+        }
+        if self.total >= all {
+            return (all >> 18).max(1);
         }
         (all / 2 / self.counts.len().max(1)).clamp((all >> 14).max(1), (all / 4).max(1))
     }
@@ -216,17 +222,21 @@ impl Participant {
     }
 
     /// Checks that `user` has an open transaction, which may write at `tail`.
+    ///
+    /// The few internal logs are never swept, so their share must last until they trim themselves.
     pub(crate) fn admit(
         &self,
         user: Transactor,
         log: LogId,
         tail: Position,
+        is_internal: bool,
     ) -> Result<(), ProducerRejection> {
         let open = self.open.get(&user.producer).filter(|of| of.transaction.transactor == user);
         let written = open.ok_or(ProducerRejection::NotInTransaction)?.written.get(&log);
         let indexes = &self.indexes.0;
-        let has_room = indexes.total < indexes.limits.ranges_max
-            && indexes.counts.get(&log).is_none_or(|count| *count < indexes.share());
+        let share_min = if is_internal { indexes.limits.ranges_max >> 9 } else { 0 };
+        let share = indexes.share().max(share_min);
+        let has_room = indexes.counts.get(&log).is_none_or(|count| *count < share);
         if has_room || written.is_some_and(|ranges| ranges.end() == Some(tail)) {
             return Ok(());
         }

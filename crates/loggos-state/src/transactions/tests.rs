@@ -3,12 +3,12 @@
 use loggos_base::{BlockPool, ClusterId, GroupId, LogId, Position, TokenId};
 use loggos_protocol::mail::{MailChange, MailCommand, Postmark};
 use loggos_protocol::transaction::{
-    Claim, Ending, GroupSet, ProducerHeader, Standing, TransactionChange, TransactionRejection,
-    Transactor,
+    Claim, Ending, Enlistment, GroupSet, ProducerHeader, Standing, TransactionChange,
+    TransactionMessage, TransactionRejection, Transactor,
 };
 use loggos_protocol::{ProducerRejection, push_record};
 
-use super::{Context, Coordinator, TransactionLimits};
+use super::{Context, Coordinator, Participant, Rejection, TransactionLimits};
 use crate::{
     AppendRejection, BatchBuilder, Command, CommandKind, CommandOutcome, MailOutcome,
     SessionLimits, StateEncoding, StateMachine,
@@ -218,8 +218,13 @@ fn a_timeout_aborts_only_an_undecided_transaction() {
 #[test]
 fn an_ending_is_repeatable_when_the_epochs_run_out() {
     let mut home = Coordinator::default();
-    let at =
-        &mut Context { token: TokenId::NONE, time_ms: 0, timestamp_ms: 0, messages: Vec::new() };
+    let at = &mut Context {
+        group: HOME,
+        token: TokenId::NONE,
+        time_ms: 0,
+        timestamp_ms: 0,
+        messages: Vec::new(),
+    };
     let mut change = |change| home.apply(change, at).ok().unwrap().transactor;
     let claim = Claim { nonce: u64::MAX, timeout_ms: TIMEOUT_MS, expected: None };
     let first = change(TransactionChange::Claim("a".into(), claim));
@@ -274,12 +279,172 @@ fn a_pause_postpones_commits_and_notices_when_it_has_lapsed() {
 }
 
 #[test]
+fn a_duplicate_pause_neither_extends_nor_hides_a_lapse() {
+    let mut cluster = Cluster::new();
+    let (user, _) = cluster.write("a");
+    let first = cluster.change(TransactionChange::Pause(7));
+    cluster.time_ms += 500;
+    assert_eq!(cluster.change(TransactionChange::Pause(7)), first);
+    assert_eq!(cluster.change(TransactionChange::Resume(7)), first);
+    assert_eq!(cluster.change(TransactionChange::Pause(7)), first);
+    cluster.end("a", user, true, None).expect("the late copy has paused nothing");
+
+    // After a commit, a copy begins a new pause, which the backup must not take for its own.
+    cluster.time_ms += 500;
+    let second = cluster.change(TransactionChange::Pause(7));
+    assert!(second.is_ok() && second != first);
+    assert_eq!(cluster.change(TransactionChange::Resume(7)), second);
+}
+
+/// A home without checkpoints or a courier, for tests with many commands.
+struct Home {
+    coordinator: Coordinator,
+    at: Context,
+}
+
+impl Home {
+    fn new(limits: TransactionLimits) -> Home {
+        let mut coordinator = Coordinator::default();
+        coordinator.set_limits(limits);
+        let (token, messages) = (TokenId(1), Vec::new());
+        let at = Context { group: HOME, token, time_ms: 0, timestamp_ms: 0, messages };
+        Home { coordinator, at }
+    }
+
+    fn change(&mut self, change: TransactionChange) -> Result<Transactor, TransactionRejection> {
+        self.at.messages.clear();
+        match self.coordinator.apply(change, &mut self.at) {
+            Ok(standing) => Ok(standing.transactor),
+            Err(Rejection::Refused(refusal)) => Err(refusal),
+            Err(Rejection::Paused) => panic!("no backup runs"),
+        }
+    }
+
+    /// Claims the id with this number, and begins a transaction in one group.
+    fn begin(&mut self, nonce: u64, group: GroupId) -> Result<Transactor, TransactionRejection> {
+        let claim = Claim { nonce, timeout_ms: TIMEOUT_MS, expected: None };
+        let user = self.change(TransactionChange::Claim(nonce.to_string(), claim))?;
+        self.change(TransactionChange::Join(nonce.to_string(), user, GroupSet(1 << group.0)))
+    }
+
+    fn end(&mut self, nonce: u64, user: Transactor, commits: bool) {
+        let ending = Ending { commits, number: None };
+        self.change(TransactionChange::End(nonce.to_string(), user, ending)).unwrap();
+    }
+
+    /// Gives a participant the messages of the last change.
+    fn tell(&mut self, participant: &mut Participant) {
+        participant.begin_slot();
+        for (_, message) in self.at.messages.drain(..) {
+            match message {
+                TransactionMessage::Begin(transaction) => participant.begin(HOME, transaction),
+                TransactionMessage::End(producer, number, commits) => {
+                    participant.end(HOME, (producer, number), commits);
+                }
+                TransactionMessage::Ask(_) => panic!("only participants ask"),
+            }
+        }
+    }
+}
+
+#[test]
+fn one_token_cannot_fill_a_participant_with_open_transactions() {
+    let mut home = Home::new(TransactionLimits { ids_max: 1024, ..TransactionLimits::DEFAULT });
+    let users = Vec::from_iter((0..100).map_while(|nonce| home.begin(nonce, OTHER).ok()));
+    assert_eq!(users.len(), 64);
+    assert_eq!(home.begin(100, OTHER), Err(TransactionRejection::TooManyOpen));
+    let repeated = TransactionChange::Join("0".into(), users[0], GroupSet(0b11));
+    assert!(home.change(repeated).is_ok());
+    assert!(home.begin(101, HOME).is_ok() && home.begin(102, GroupId(3)).is_ok());
+    home.end(0, users[0], true);
+    assert!(home.begin(103, OTHER).is_ok());
+
+    home.at.token = TokenId(2);
+    assert_eq!((200..300).map_while(|nonce| home.begin(nonce, OTHER).ok()).count(), 32);
+}
+
+#[test]
+fn many_transactions_end_in_few_commands() {
+    let mut home = Home::new(TransactionLimits::DEFAULT);
+    for nonce in 0..3000 {
+        home.begin(nonce, HOME).unwrap();
+    }
+    let needed = |home: &Home, now_ms| home.coordinator.expiries_needed(now_ms, 32);
+    assert_eq!([needed(&home, TIMEOUT_MS - 1), needed(&home, TIMEOUT_MS)], [0, 3]);
+    home.change(TransactionChange::Expire).unwrap();
+    assert_eq!(home.at.messages.len(), 0);
+    home.change(TransactionChange::AbortMany).unwrap();
+    assert_eq!((home.at.messages.len(), needed(&home, TIMEOUT_MS)), (1024, 2));
+    home.at.time_ms = TIMEOUT_MS;
+    for _ in 0..2 {
+        home.change(TransactionChange::Expire).unwrap();
+    }
+    assert!(!home.coordinator.has_open());
+}
+
+#[test]
+fn a_flood_of_ids_and_aborts_leaves_the_tables_bounded_and_another_token_working() {
+    const IDS: u64 = 100_000;
+    const ABORTS: u64 = 1_000_000;
+    const LOGS: u64 = 50_000;
+    let (ids_max, ranges_max) = (IDS as usize, 1 << 16);
+    let limits = TransactionLimits { ids_max, ranges_max, ..TransactionLimits::DEFAULT };
+    let (mut home, mut participant) = (Home::new(limits), Participant::default());
+    participant.set_limits(limits);
+    // No two positions are adjacent, so each record needs a range.
+    let append = |participant: &mut Participant, user: Transactor, log, number: u64| {
+        let first = Position(2 * number);
+        participant.admit(user, log, first, false)?;
+        participant.note_append(user.producer, log, first..first.plus(1));
+        Ok::<_, ProducerRejection>(())
+    };
+    for number in 0..ABORTS {
+        let log = LogId(1 + (number % LOGS) as u32);
+        if number < IDS {
+            let user = home.begin(number, HOME).unwrap();
+            home.tell(&mut participant);
+            _ = append(&mut participant, user, log, number);
+            home.end(number, user, false);
+            home.tell(&mut participant);
+        } else {
+            // The rest come from another home.
+            let transactor = Transactor { producer: u64::MAX, epoch: 0 };
+            participant.begin_slot();
+            participant
+                .begin(OTHER, Enlistment { id: String::new(), transactor, number, began_ms: 0 });
+            _ = append(&mut participant, transactor, log, number);
+            participant.end(OTHER, (transactor.producer, number), false);
+        }
+    }
+    assert_eq!(home.begin(IDS, HOME), Err(TransactionRejection::TooManyIds));
+    assert_eq!(home.coordinator.usage(), (ids_max, ids_max));
+    assert_eq!((participant.usage().0, participant.open().count()), (ranges_max, 0));
+    assert!(participant.is_crowded(LogId(LOGS as u32), Position(u64::MAX)), "a sweep frees them");
+
+    home.at.token = TokenId(2);
+    let user = home.begin(IDS, HOME).unwrap();
+    home.tell(&mut participant);
+    assert_eq!(append(&mut participant, user, LOG, 0), Ok(()));
+    assert_eq!(append(&mut participant, user, LOG, 1), Err(ProducerRejection::TooManyRanges));
+    assert_eq!(participant.admit(user, LOG, Position(2), true), Ok(()), "an internal log");
+    home.end(IDS, user, true);
+    home.tell(&mut participant);
+    assert_eq!((participant.first_open(LOG), participant.aborted(LOG)), (None, None));
+    assert_eq!(home.coordinator.usage(), (ids_max, ids_max));
+}
+
+#[test]
 fn one_token_cannot_take_all_ids() {
     let mut home = Coordinator::default();
     home.set_limits(TransactionLimits { ids_max: 4, ..TransactionLimits::DEFAULT });
     let mut claim = |token: u64, id: u64, time_ms| {
-        let at =
-            &mut Context { token: TokenId(token), time_ms, timestamp_ms: 0, messages: Vec::new() };
+        let at = &mut Context {
+            group: HOME,
+            token: TokenId(token),
+            time_ms,
+            timestamp_ms: 0,
+            messages: Vec::new(),
+        };
         let claim = Claim { nonce: id, timeout_ms: TIMEOUT_MS, expected: None };
         home.apply(TransactionChange::Claim(format!("kafka-transactions/{id}"), claim), at).is_ok()
     };
@@ -293,7 +458,13 @@ fn one_token_cannot_take_all_ids() {
 fn a_busy_native_id_neither_blocks_eviction_nor_resists_an_operator() {
     let mut home = Coordinator::default();
     home.set_limits(TransactionLimits { ids_max: 2, ..TransactionLimits::DEFAULT });
-    let at = &mut Context { token: TokenId(1), time_ms: 0, timestamp_ms: 0, messages: Vec::new() };
+    let at = &mut Context {
+        group: HOME,
+        token: TokenId(1),
+        time_ms: 0,
+        timestamp_ms: 0,
+        messages: Vec::new(),
+    };
     let claim = |id: &str, nonce| {
         TransactionChange::Claim(id.into(), Claim { nonce, timeout_ms: TIMEOUT_MS, expected: None })
     };

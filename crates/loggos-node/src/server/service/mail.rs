@@ -14,11 +14,12 @@ use loggos_protocol::kv::Encoded;
 use loggos_protocol::mail::{MailChange, MailCommand, MailRequest, Message, Postmark};
 use loggos_protocol::placement::{FEATURE_LEVEL, GroupPlacement, GroupStage, PlacementReply};
 use loggos_protocol::transaction::{
-    GroupSet, Standing, TransactionChange, TransactionMessage, TransactionReply, Transactor,
+    GroupSet, Standing, TransactionMessage, TransactionReply, Transactor,
 };
 use loggos_state::{Command, CommandKind, CommandOutcome, Mail, MailOutcome};
 
 use super::Server;
+use super::ration::Ration;
 use crate::node::{CommandFailure, Rejection, RequestHandle};
 use crate::server::access::denied;
 use crate::server::append_checks::check_level;
@@ -73,6 +74,7 @@ pub(super) struct Mailroom {
     /// later.
     delivered: BTreeMap<GroupId, u64>,
     pub has_timer: bool,
+    pub ration: Ration,
 }
 
 impl Mailroom {
@@ -127,20 +129,20 @@ impl Server {
         change: MailChange,
     ) -> Result<(), Rejection> {
         let needs_room = match &change {
-            MailChange::Create(..)
-            | MailChange::Receive(_, true)
-            | MailChange::Transact(TransactionChange::Claim(..) | TransactionChange::Join(..)) => {
-                true
-            }
-            // Otherwise a client's repeated endings could use up the reserve.
-            MailChange::Transact(TransactionChange::End(id, user, _)) => {
-                !self.node.machine().coordinator().is_some_and(|home| home.is_open(id, *user))
-            }
+            MailChange::Create(..) | MailChange::Receive(_, true) => true,
+            MailChange::Transact(change) => !self.may_use_reserve_for(change),
             _ => false,
         };
+        let is_rationed = matches!(change, MailChange::Transact(_));
         let block = MailCommand { postmark: self.postmark(), change }.to_block();
         let command = Command::new(CommandKind::SetRetention, LogId(0), &block);
-        self.node.submit_as(now, handle, &Command { token, ..command }, !needs_room)
+        self.node.submit_as(now, handle, &Command { token, ..command }, !needs_room)?;
+        if self.node.log().admits_appends() {
+            self.mailroom.ration.renew();
+        } else if is_rationed {
+            self.mailroom.ration.charge();
+        }
+        Ok(())
     }
 
     // ---- requests ---------------------------------------------------------------------------

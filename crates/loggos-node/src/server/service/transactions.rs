@@ -4,13 +4,13 @@
 //! is safe for readers, who wait at the stable position until the outcome arrives. It is also safe
 //! for the next transaction, whose `Begin` follows the `End` in the same outbox.
 
-use loggos_base::{GroupId, Instant, LogId, Position, Token, TokenId};
+use loggos_base::{Action, GroupId, Instant, LogId, Position, Token, TokenId};
 use loggos_io::Io;
 use loggos_protocol::kv::Encoded;
 use loggos_protocol::mail::MailChange;
 use loggos_protocol::transaction::{
-    self, Claim, GroupSet, ID_BYTES_MAX, OpenTransaction, TIMEOUT_MS_MAX, TransactionChange,
-    TransactionEnvelope, TransactionReply, TransactionRequest,
+    self, Claim, GroupSet, ID_BYTES_MAX, KAFKA_PREFIX, OpenTransaction, TIMEOUT_MS_MAX,
+    TransactionChange, TransactionEnvelope, TransactionReply, TransactionRequest,
 };
 use loggos_state::{CleaningChange, Command, CommandKind};
 use ring::digest::{SHA256, digest};
@@ -31,6 +31,10 @@ use crate::wire::{ErrorCode, ReadLevel, RequestId, Response};
 /// How much of an open transaction's time a change of leader may forget.
 const UNSTORED_TIME_MS_MAX: u64 = 1000;
 
+/// The most commands of each kind that the leader proposes at one tick of its timer.
+const EXPIRIES_PER_TICK_MAX: usize = 32;
+const CLEANINGS_PER_TICK_MAX: usize = 256;
+
 // These limits keep each reply within a frame.
 const IDS_PER_PAGE_MAX: usize = 512;
 const OPEN_LISTED_MAX: usize = 100;
@@ -43,6 +47,11 @@ fn scrambled(nonce: u64, (home, token): (GroupId, TokenId), id: &str) -> u64 {
     let numbers = [nonce, home.0.into(), token.0].map(u64::to_le_bytes);
     let hash = digest(&SHA256, &[numbers.as_flattened(), id.as_bytes()].concat());
     u64::from_le_bytes(*hash.as_ref().first_chunk().expect("8 of 32 bytes"))
+}
+
+/// Whether a token may know the native ids of other tokens.
+fn sees_all_ids(token: Option<&Token>) -> bool {
+    token.is_none_or(|token| token.has(Action::Admin))
 }
 
 impl Server {
@@ -128,8 +137,15 @@ impl Server {
         time_of_day_ms: u64,
     ) -> Result<(), RequestError> {
         let token = self.authorizer.token_of(&self.node, caller.principal)?;
-        let sees = |id: &str| token.is_none_or(|token| transaction::permits(token, id));
         let (machine, logs) = (self.node.machine(), self.node.machine().logs());
+        let owns = |id: &str| {
+            machine.coordinator().is_some_and(|home| home.is_owned_by(id, caller.principal.token()))
+        };
+        let sees = |id: &str| {
+            sees_all_ids(token)
+                || (token.is_some_and(|token| transaction::permits(token, id))
+                    && (id.starts_with(KAFKA_PREFIX) || owns(id)))
+        };
         let visible = |log: LogId| {
             let (log, _) = self.existing_log(log.0)?;
             token.map_or(Ok(()), |token| check_log(token, None, logs, log)).map(|()| log)
@@ -166,7 +182,8 @@ impl Server {
         Ok(())
     }
 
-    /// A token sees a transaction if it may use its id, or sees a log in which it holds up readers.
+    /// A token sees a transaction if it sees its Kafka id, or a log in which it holds up readers.
+    /// A participant does not know who owns a native id, so it shows those only to administrators.
     fn open_transactions(
         &self,
         token: Option<&Token>,
@@ -175,9 +192,11 @@ impl Server {
     ) -> Vec<OpenTransaction> {
         let logs = self.node.machine().logs();
         let name_of = |log| logs.name(log).filter(|name| token.is_none_or(|of| of.sees(name)));
+        let may_name = |id: &str| sees_all_ids(token) || id.starts_with(KAFKA_PREFIX);
+        let sees = |id: &str| may_name(id) && token.is_none_or(|token| token.sees(id));
         let mut open = Vec::from_iter(logs.transactions().open().filter(|open| {
             producer.is_none_or(|wanted| wanted == open.transaction.transactor.producer)
-                && (token.is_none_or(|token| token.sees(&open.transaction.id))
+                && (sees(&open.transaction.id)
                     || open.firsts().any(|(log, _)| name_of(log).is_some()))
         }));
         open.sort_by_key(|open| open.transaction.began_ms);
@@ -185,6 +204,9 @@ impl Server {
         for open in open.into_iter().take(OPEN_LISTED_MAX) {
             let mut listed = OpenTransaction::default();
             (listed.id, listed.home) = (open.transaction.id.clone(), open.home.0);
+            if !may_name(&listed.id) {
+                listed.id = format!("hidden/{}/{}", listed.home, open.transaction.number);
+            }
             listed.age_ms = time_of_day_ms.saturating_sub(open.transaction.began_ms);
             let named = open.firsts().filter_map(|(log, at)| Some((name_of(log)?.into(), at.0)));
             listed.logs.extend(named.take(room));
@@ -203,6 +225,14 @@ impl Server {
         });
     }
 
+    /// Whether a change is accepted even on a full disk.
+    pub(super) fn may_use_reserve_for(&self, change: &TransactionChange) -> bool {
+        let home = self.node.machine().coordinator();
+        let is_futile = matches!(change, TransactionChange::End(id, user, _)
+            if !home.is_some_and(|home| home.is_open(id, *user)));
+        !is_futile && self.mailroom.ration.covers(change, self.node.options().log.segment_bytes)
+    }
+
     /// Proposes the leader's own commands. One that is rejected is still due the next time.
     pub(super) fn tend_transactions(&mut self, now: Instant) {
         let Some(home) = self.node.machine().coordinator() else { return };
@@ -210,23 +240,36 @@ impl Server {
         if !self.node.leads() || !self.node.gate().may_use_reserve() {
             return;
         }
-        let now_ms = self.node.gate().log_time_ms();
-        // Only a batch stores log time. In an idle group, a new leader would restart the timeouts.
-        let stores_time = home.has_open()
-            && now_ms >= self.node.machine().time_ms() + UNSTORED_TIME_MS_MAX
-            && self.node.log().admits_appends();
-        if stores_time || home.next_expiry_ms().is_some_and(|due_ms| due_ms <= now_ms) {
-            self.node.request_upkeep();
-            let expire = MailChange::Transact(TransactionChange::Expire);
-            _ = self.submit_mail((now, RequestHandle::NOBODY), TokenId::NONE, expire);
+        let (now_ms, has_room) = (self.node.gate().log_time_ms(), self.node.log().admits_appends());
+        if has_room {
+            self.mailroom.ration.renew();
         }
-        // The cleaner examines only logs that have a state of cleaning, which any change creates.
+        // Only a batch stores log time. In an idle group, a new leader would restart the timeouts.
+        let stores_time =
+            home.has_open() && now_ms >= self.node.machine().time_ms() + UNSTORED_TIME_MS_MAX;
+        let forgets_ids = home.next_expiry_ms().is_some_and(|due_ms| due_ms <= now_ms);
+        // On a full disk, only deadlines justify a command.
+        let commands_min = usize::from(has_room && (stores_time || forgets_ids));
+        for _ in 0..home.expiries_needed(now_ms, EXPIRIES_PER_TICK_MAX).max(commands_min) {
+            let is_covered = self.may_use_reserve_for(&TransactionChange::Expire);
+            let change =
+                if is_covered { TransactionChange::Expire } else { TransactionChange::AbortMany };
+            self.node.request_upkeep();
+            let change = MailChange::Transact(change);
+            _ = self.submit_mail((now, RequestHandle::NOBODY), TokenId::NONE, change);
+        }
+        if has_room {
+            self.prepare_sweeps(now);
+        }
+    }
+
+    /// The cleaner examines only logs that have a state of cleaning, which any change creates.
+    fn prepare_sweeps(&mut self, now: Instant) {
         let logs = self.node.machine().logs();
-        let mut aborting = logs.transactions().logs_with_aborts();
-        let crowded =
-            aborting.find(|log| logs.cleanings().get(*log).is_none() && logs.needs_erasing(*log));
-        drop(aborting);
-        if let Some(log) = crowded {
+        let is_crowded =
+            |log: &LogId| logs.cleanings().get(*log).is_none() && logs.needs_erasing(*log);
+        let crowded = logs.transactions().logs_with_aborts().filter(is_crowded);
+        for log in Vec::from_iter(crowded.take(CLEANINGS_PER_TICK_MAX)) {
             self.node.request_upkeep();
             let block = CleaningChange::Cancel(0).encode();
             let command = Command::new(CommandKind::SetRetention, log, &block);

@@ -72,6 +72,10 @@ impl Transactions {
         change: &TransactionChange,
         now: Now,
     ) -> Result<(), TransactionRejection> {
+        if *change == TransactionChange::AbortMany {
+            self.select(|_, id| id.is_open()).iter().for_each(|name| self.time_out(name, now));
+            return Ok(());
+        }
         // A timeout applies to any request for its id, whether or not `Expire` has come first.
         let is_named = |name: &str| change.id().is_none_or(|named| named == name);
         for name in self.select(|name, id| is_named(name) && id.is_open()) {
