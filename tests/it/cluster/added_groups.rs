@@ -7,11 +7,11 @@ use crate::harness::{Cluster, scratch_dir, wait_for};
 /// The first group after the only home and the control group.
 const ADDED: GroupId = GroupId(2);
 
-fn start(nodes: usize) -> Cluster {
+pub(super) fn start(nodes: usize) -> Cluster {
     Cluster::start_with(nodes, &["--segment-bytes", "4194304"], &[])
 }
 
-fn add_group(cluster: &Cluster) {
+pub(super) fn add_group(cluster: &Cluster) {
     let set = "cluster set --replicas 3 --groups 2 --spread-logs on";
     wait_for("placement is on", || cluster.command(set).ok());
     let client = cluster.client();

@@ -7,15 +7,19 @@ use std::time::Duration;
 use loggos_client::blocking::Client;
 use loggos_client::transaction::TransactionError;
 use loggos_client::{
-    AppendError, AppendOptions, ClientOptions, ErrorCode, GroupId, LogConfig, LogId, Position,
-    ReadLevel, ReadOptions, Secret,
+    AppendError, AppendOptions, ClientOptions, ErrorCode, GroupId, LogConfig, LogId, NodeId,
+    Position, ReadLevel, ReadOptions, Secret,
 };
-use loggos_protocol::transaction::{Claim, Ending, TransactionChange, Transactor};
+use loggos_protocol::transaction::{
+    Claim, Ending, FEATURE_LEVEL, GroupSet, Stage, TransactionChange, TransactionReply,
+    TransactionRequest, Transactor,
+};
+use loggos_protocol::{MemberChange, Request, RequestId};
 use serde_json::json;
 
 use crate::harness::http::{self, get, send};
 use crate::harness::secure::{self, Keys};
-use crate::harness::{Cluster, TEST_TIMEOUT, patient_options, scratch_dir, wait_for};
+use crate::harness::{Cluster, TEST_TIMEOUT, old_client, patient_options, scratch_dir, wait_for};
 
 const GROUPS: u16 = 3;
 const ID: &str = "kafka-transactions/app";
@@ -52,9 +56,13 @@ fn read(client: &Client, log: LogId) -> Vec<String> {
 
 /// Appends "open" to each log in a transaction of [`ID`], and leaves that undecided.
 fn leave_open(client: &Client, logs: &[LogId], timeout: Duration) -> Transactor {
+    leave_open_at(client, GroupId::of_log_name(ID, GROUPS), logs, timeout)
+}
+
+fn leave_open_at(client: &Client, home: GroupId, logs: &[LogId], timeout: Duration) -> Transactor {
     client.block_on(async |client| {
         client.enable_transactions().await.unwrap();
-        let home = client.of_group(GroupId::of_log_name(ID, GROUPS));
+        let home = client.of_group(home);
         let claim = Claim { nonce: 1, timeout_ms: timeout.as_millis() as u64, expected: None };
         let claimed = home.change_transaction(TransactionChange::Claim(ID.into(), claim)).await;
         let user = claimed.unwrap().unwrap().transactor;
@@ -118,6 +126,121 @@ fn an_abandoned_transaction_times_out_even_after_a_restart() {
     for log in logs {
         client.of_log(log).append(&["later"]).unwrap();
         assert_eq!(read(&client, log), ["later"]);
+    }
+}
+
+#[test]
+fn a_change_of_leader_does_not_restart_the_timeout() {
+    /// Shorter than the timeout, but longer than the time that a change of leader may forget.
+    const TERM: Duration = Duration::from_secs(3);
+    let cluster = start(3);
+    let client = cluster.client();
+    let home = client.of_group(GroupId::of_log_name(ID, GROUPS));
+    leave_open(&client, &create_logs(&client), 2 * TERM);
+    let mut leaders = (1..=3).map(NodeId).cycle();
+    wait_for("the transaction times out", || {
+        home.transfer_leadership(leaders.next()?).ok()?;
+        std::thread::sleep(TERM);
+        let report = home.block_on(async |home| home.describe_transaction(ID).await).unwrap();
+        (report?.stage == Stage::Aborted).then_some(())
+    });
+}
+
+#[test]
+fn a_participant_that_an_upgrade_has_missed_is_raised() {
+    secure::choose(None);
+    let cluster = start(1);
+    let client = cluster.client();
+    let level = |group| client.of_group(GroupId(group)).status().unwrap().feature_level;
+    let change = &MemberChange::RaiseFeatureLevel(FEATURE_LEVEL).encode();
+    wait_for("group 0 has the level", || {
+        let raise = Request::ChangeMembers { request: RequestId(1), if_epoch: None, change };
+        old_client::ask(&cluster, raise).ok().filter(|_| level(0) == FEATURE_LEVEL)
+    });
+    assert!(level(1) < FEATURE_LEVEL);
+    client.block_on(async |home| {
+        let claim = Claim { nonce: 1, timeout_ms: 3_600_000, expected: None };
+        let claimed = home.change_transaction(TransactionChange::Claim(ID.into(), claim)).await;
+        let join = TransactionChange::Join(
+            ID.into(),
+            claimed.unwrap().unwrap().transactor,
+            GroupSet(0b10),
+        );
+        home.change_transaction(join).await.unwrap().unwrap();
+    });
+    assert_eq!(level(1), FEATURE_LEVEL);
+}
+
+#[test]
+fn a_token_sees_only_its_own_native_ids() {
+    const OWN: &str = "native/0/1";
+    let folder = scratch_dir();
+    secure::choose(Some(&Keys::make(folder.path().join("keys"), "test", 1)));
+    let cluster = Cluster::start(1);
+    let root = cluster.client();
+    root.block_on(async |root| root.enable_transactions().await).unwrap();
+    let [owner, other] = ["owner", "other"].map(|name| {
+        let secret = cluster.command(&format!("token create {name} --allow append --log *"));
+        let options = ClientOptions { token: Secret::new(&secret.unwrap()), ..patient_options() };
+        Client::connect(cluster.addresses(), options).unwrap()
+    });
+    let user = owner.block_on(async |home| {
+        let claim = Claim { nonce: 1, timeout_ms: 3_600_000, expected: None };
+        let claimed = home.change_transaction(TransactionChange::Claim(OWN.into(), claim)).await;
+        let user = claimed.unwrap().unwrap().transactor;
+        let join = TransactionChange::Join(OWN.into(), user, GroupSet(1));
+        home.change_transaction(join).await.unwrap().unwrap();
+        user
+    });
+    let found = |client: &Client, asked: &TransactionRequest| match client
+        .block_on(async |home| home.ask_transactions(asked.clone()).await)
+        .unwrap()
+    {
+        TransactionReply::Ids(ids) => Vec::from_iter(ids.into_iter().map(|of| of.id)),
+        TransactionReply::Open(open) => Vec::from_iter(open.into_iter().map(|of| of.id)),
+        reply => panic!("{reply:?}"),
+    };
+    for asked in [TransactionRequest::Describe(OWN.into()), TransactionRequest::List(String::new())]
+    {
+        let seen = [&root, &owner, &other].map(|client| found(client, &asked));
+        assert_eq!(seen, [vec![OWN], vec![OWN], vec![]], "{asked:?}");
+    }
+    let open = TransactionRequest::ListOpen(None);
+    assert!(found(&other, &open).is_empty());
+    owner.block_on(async |log| {
+        log.queue_in_transaction(user, AppendOptions::default(), &["open"]).await.await.unwrap();
+    });
+    assert_eq!([&root, &other].map(|client| found(client, &open)), [[OWN], ["hidden/0/1"]]);
+}
+
+#[test]
+fn a_backup_has_the_transactions_of_an_added_group_whole() {
+    let (cluster, folder) = (super::added_groups::start(3), scratch_dir());
+    super::added_groups::add_group(&cluster);
+    let (client, set, names) = (cluster.client(), folder.path().display(), ["a", "b", "c"]);
+    let logs = names.map(|name| client.create_log(&LogConfig::named(name)).unwrap());
+    assert_eq!(BTreeSet::from_iter(logs.map(LogId::group)).len(), 2);
+    let user = leave_open_at(&client, GroupId(0), &logs, Duration::from_secs(3600));
+    // The added group decides this one.
+    let added_first = BTreeSet::from(logs).into_iter().rev();
+    client.block_on(async |client| {
+        let all = added_first.fold(client.transaction(), |all, log| all.append(log, &["behind"]));
+        all.commit().await.unwrap();
+    });
+    cluster.command(&format!("backup --to {set}")).unwrap();
+    let end = TransactionChange::End(ID.into(), user, Ending { commits: true, number: None });
+    client.block_on(async |home| home.change_transaction(end).await).unwrap().unwrap();
+    cluster.command(&format!("backup --to {set}")).unwrap();
+    drop(cluster);
+
+    for (point, expected) in [(1, &["behind"][..]), (2, &["open", "behind"])] {
+        let target = Cluster::start(1);
+        target.command(&format!("restore --from {set} --point {point}")).unwrap();
+        let client = target.client();
+        for name in names {
+            let log = client.find_log(name, ReadLevel::ReadIndex).unwrap().unwrap().log;
+            assert_eq!(read(&client, LogId(log)), expected, "point {point}");
+        }
     }
 }
 

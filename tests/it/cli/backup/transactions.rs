@@ -138,7 +138,20 @@ fn open_transaction_is_left_out_of_one_point_and_whole_in_the_next() {
 
 #[test]
 fn points_have_whole_transactions_while_others_commit() {
-    const POINTS: usize = 6;
+    check_points(6, |_| {});
+}
+
+#[test]
+fn point_has_whole_transactions_after_its_first_pause_has_lapsed() {
+    // The backup pauses group 0, and then waits for longer than that pause lasts: until this pause
+    // of group 1 and the rest after it are over.
+    check_points(1, |client| {
+        change(&client.of_group(loggos_client::GroupId(1)), TransactionChange::Pause(7));
+    });
+}
+
+/// Takes backups while transactions commit in two groups, and calls `prepare` before each.
+fn check_points(points: usize, prepare: impl Fn(&Client)) {
     let source = started(1, "2");
     let (set, (names, logs)) = (folder(&source), pair(&source));
     let writer = |name: &'static str, [first, second]: [usize; 2]| {
@@ -160,11 +173,14 @@ fn points_have_whole_transactions_while_others_commit() {
     writer("first", [0, 1])(0);
     while_repeating(writer("one", [0, 1]), || {
         while_repeating(writer("other", [1, 0]), || {
-            (0..POINTS).for_each(|_| _ = backup(&source, &set));
+            for _ in 0..points {
+                prepare(&logs[0]);
+                backup(&source, &set);
+            }
         });
     });
     let mut previous = BTreeSet::new();
-    for point in 1..=POINTS {
+    for point in 1..=points {
         let target = restored(&set, &["--point", &point.to_string()]);
         let bodies = |name| records(&target, name).into_iter().map(|record| record.bytes);
         let [one, other] = names.map(|name| BTreeSet::from_iter(bodies(name)));
