@@ -315,9 +315,13 @@ impl Sessions {
         })
     }
 
+    pub(super) fn belongs_to(&self, session: SessionId, owner: TokenId) -> bool {
+        self.open.get(&session).is_some_and(|open| open.owner == owner)
+    }
+
     /// Closes the session if it belongs to the access token `owner`. Returns whether it did.
     pub(super) fn close(&mut self, session: SessionId, owner: TokenId) -> bool {
-        self.open.get(&session).is_some_and(|open| open.owner == owner) && self.remove(session)
+        self.belongs_to(session, owner) && self.remove(session)
     }
 
     fn remove(&mut self, id: SessionId) -> bool {

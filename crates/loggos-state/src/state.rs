@@ -248,6 +248,11 @@ impl StateMachine {
         self.sessions.counters = before.sessions.counters;
     }
 
+    /// Whether the session is open, and belongs to this access token.
+    pub fn has_session(&self, session: SessionId, owner: TokenId) -> bool {
+        self.sessions.belongs_to(session, owner)
+    }
+
     pub(super) fn session_table(&self) -> &Sessions {
         &self.sessions
     }

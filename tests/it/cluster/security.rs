@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use loggos_client::blocking::Client;
-use loggos_client::{ClientError, ClientOptions, ErrorCode, ReadLevel, Secret};
+use loggos_client::{ClientError, ClientOptions, ErrorCode, LogId, ReadLevel, Secret};
 use serde_json::{Value, json};
 
 use crate::harness;
@@ -456,6 +456,17 @@ fn rules_are_granted_and_withdrawn_while_a_token_is_in_use() {
     let events = std::io::read_to_string(events.body).expect("it ends");
     assert!(!events.contains("later"), "{events}");
     gateway.expect(200, shop, "POST /api/v1/logs/out/records", records("y"));
+
+    // The session of a client outlasts a time in which its token may not append at all.
+    let options = ClientOptions { token: Secret::new(shop), ..ClientOptions::default() };
+    let client = Client::connect(gateway.cluster.addresses(), options).expect("it is known");
+    let out = client.find_log("out", ReadLevel::ReadIndex).expect("it leads").expect("it exists");
+    let append = || client.of_log(LogId(out.log)).append(&["z"]).map(|done| done.first.0);
+    assert_eq!(append().ok(), Some(2));
+    gateway.run("token withdraw shop append:out");
+    assert!(append().is_err_and(|error| error.had_no_effect()));
+    gateway.run("token grant shop append:out");
+    assert_eq!(append().ok(), Some(3));
 
     for (token, line, exit, words) in [
         (root, "token withdraw shop read:in", 3, "did not have"),

@@ -8,14 +8,14 @@
 
 use std::time::Duration;
 
-use loggos_base::{Action, LogId, Quota, Secret, Token};
+use loggos_base::{Action, LogId, Quota, Secret, SessionId, Token};
 use loggos_io::Channel;
 use loggos_protocol::compaction::CompactionRequest;
 use loggos_protocol::mail::MailRequest;
 use loggos_protocol::placement::PlacementRequest;
 use loggos_protocol::tier::TierRequest;
 use loggos_protocol::transaction::TransactionRequest;
-use loggos_state::{Logs, SecretHash, Tokens};
+use loggos_state::{Logs, SecretHash, StateMachine, Tokens};
 use ring::digest::{SHA256, digest};
 
 use super::accounts::Principal;
@@ -166,4 +166,26 @@ pub(super) fn check_request(
         }
     };
     if is_permitted { Ok(()) } else { Err(denied(token, what)) }
+}
+
+/// Overrules the `denial` of an append whose token has lost `append` since it opened its session.
+/// The client takes a denial to have consumed a sequence number, so only the state machine may give
+/// one. It also knows whether an earlier attempt was stored.
+#[cold]
+pub(super) fn admit_in_session(
+    machine: &StateMachine,
+    principal: Principal,
+    request: &Request<'_>,
+    denial: RequestError,
+) -> Result<(), RequestError> {
+    match request {
+        Request::Append { conditions, .. } if conditions.session != SessionId::NONE => {
+            let ended = || RequestError::new(ErrorCode::SessionExpired, "the session has ended");
+            machine
+                .has_session(conditions.session, principal.token())
+                .then_some(())
+                .ok_or_else(ended)
+        }
+        _ => Err(denial),
+    }
 }

@@ -18,7 +18,7 @@ use loggos_state::{Command, CommandKind, CommandOutcome, PositionRange};
 
 use super::Server;
 use crate::node::{Reply, RequestHandle};
-use crate::server::access::{check_log, check_request};
+use crate::server::access::{admit_in_session, check_log, check_request};
 use crate::server::accounts::Principal;
 use crate::server::append_checks::{
     check_append, check_append_with_header, check_huge_record, check_huge_size,
@@ -252,7 +252,11 @@ impl Server {
     ) -> Result<(), RequestError> {
         let Server { node, clients, authorizer, .. } = self;
         let token = authorizer.token_of(node, caller.principal)?;
-        token.map_or(Ok(()), |token| check_request(token, node.machine().logs(), request))?;
+        if let Some(token) = token
+            && let Err(denial) = check_request(token, node.machine().logs(), request)
+        {
+            return admit_in_session(node.machine(), caller.principal, request, denial);
+        }
         if let Request::Append { log, conditions, .. } = *request {
             let log = self.numbers.for_append(log);
             let is_denied =

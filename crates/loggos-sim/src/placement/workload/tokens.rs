@@ -6,7 +6,7 @@ use std::time::Duration;
 use loggos_base::rng::Rng;
 use loggos_base::{Action, Secret, Token};
 use loggos_client::{Client, ClientOptions};
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use super::Caller;
 use crate::checks::Violation;
@@ -63,6 +63,12 @@ pub(super) async fn create_and_revoke(
         let is_stored = holder.append(rng.next_u64().to_le_bytes().to_vec()).await?;
         ensure!(!is_stored, "tokens", "{name} appends to log {log} after a withdrawal");
         retry("grant a rule again", || admin.client.grant(&name, &rule)).await?;
+        // The denied append must not have left a gap in the holder's session.
+        let deadline = Instant::now() + Duration::from_secs(150);
+        while !holder.append(rng.next_u64().to_le_bytes().to_vec()).await? {
+            ensure!(Instant::now() < deadline, "liveness", "{name} cannot append after a grant");
+            sleep(Duration::from_millis(100)).await;
+        }
     }
 
     admin.checker().tokens.set_stage(&name, TokenStage::Revoking)?;
