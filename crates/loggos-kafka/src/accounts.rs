@@ -33,7 +33,7 @@ pub(crate) struct Account {
     pub(crate) credential: Credential,
     client: OnceCell<Client>,
     committed_reader: OnceCell<Client>,
-    pub(crate) own_clients: OwnClients,
+    pub(crate) own_clients: Arc<OwnClients>,
     compresses: OnceCell<()>,
     pub(crate) budgets: Budgets,
     /// Has a permit for each connection that the quota allows.
@@ -59,10 +59,21 @@ impl Account {
             credential,
             client: OnceCell::new(),
             committed_reader: OnceCell::new(),
-            own_clients: OwnClients::default(),
+            own_clients: Arc::default(),
             compresses: OnceCell::new(),
             budgets,
             connections: Arc::new(Semaphore::new(connections as usize)),
+        }
+    }
+
+    /// After a change of permissions, keeps the token's connections to the nodes and its count of
+    /// clients. New connections could exceed its quota, and their appends could overtake others.
+    fn take_over_from(&mut self, old: &Account) {
+        if (&old.token().name, old.token().quota) == (&self.token().name, self.token().quota) {
+            self.client.clone_from(&old.client);
+            self.committed_reader.clone_from(&old.committed_reader);
+            self.own_clients = old.own_clients.clone();
+            self.connections = old.connections.clone();
         }
     }
 
@@ -185,11 +196,7 @@ impl Accounts {
             known.retain(|_, account| Arc::strong_count(account) > 1);
         }
         let mut account = Account::new(token, Some(secret), self.quota, self.budgets.share());
-        // The connections from before a change of permissions stay open, and still count.
-        if let Some(old) = known.get(&hash).filter(|old| old.token().quota == account.token().quota)
-        {
-            account.connections = old.connections.clone();
-        }
+        known.get(&hash).into_iter().for_each(|old| account.take_over_from(old));
         Ok(Some(known.entry(hash).insert_entry(Arc::new(account)).get().clone()))
     }
 }

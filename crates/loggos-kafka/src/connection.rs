@@ -209,8 +209,7 @@ impl Connection {
         let is_valid = match Box::pin(account.credential.validity(&app.client, true)).await? {
             Validity::Valid => true,
             Validity::Changed => {
-                // The new account has another client, whose appends must not overtake earlier ones.
-                self.responses.drained().await;
+                // A fetch session and the records that were read ahead may no longer be permitted.
                 self.rotation = Rotation::default();
                 Box::pin(self.caller.renew_account()).await?
             }
