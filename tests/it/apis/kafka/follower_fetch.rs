@@ -84,10 +84,18 @@ impl Consumer {
         self.receive()[0]
     }
 
-    /// Repeats a refused fetch, because a busy machine can delay a follower's probe.
+    /// Repeats a refused fetch, because a busy machine can delay a follower's probe. It reconnects,
+    /// or the follower would give in and serve it from another node.
     fn fetch_patiently(&mut self, offset: i64) -> Answer {
         let refused = failed(Code::NotLeaderOrFollower);
-        wait_for("the follower serves", || Some(self.fetch(offset)).filter(|of| *of != refused))
+        wait_for("the follower serves", || {
+            let answer = self.fetch(offset);
+            if answer == refused {
+                self.kafka = Kafka::connect(&self.kafka.0.peer_addr().unwrap().to_string());
+                self.session = [0, 0];
+            }
+            (answer != refused).then_some(answer)
+        })
     }
 }
 
@@ -322,6 +330,9 @@ fn consumers_follow_a_replica_that_placement_moves() {
         let mut left = zones.consumer(from, from);
         wait_for("the former replica refuses", || {
             (left.fetch(0) == failed(Code::NotLeaderOrFollower)).then_some(())
+        });
+        wait_for("a consumer that stays is served", || {
+            (left.fetch(0) == Answer::Records).then_some(())
         });
         let mut moved = zones.consumer(to, to);
         assert_eq!(moved.fetch_patiently(0), Answer::Records);

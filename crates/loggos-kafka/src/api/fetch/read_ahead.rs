@@ -8,7 +8,7 @@ use std::time::Duration;
 use loggos_client::stored::StoredRead;
 use loggos_client::tier::ReadError;
 use loggos_client::{
-    Client, ClientError, ClientOptions, ErrorCode, LogId, Position, ReadLevel, ReadOptions,
+    Client, ClientError, ClientOptions, ErrorCode, LogId, Position, Quota, ReadLevel, ReadOptions,
 };
 use loggos_protocol::OVERSIZE_RECORD_BYTES_MAX;
 use tokio::sync::oneshot;
@@ -61,7 +61,7 @@ impl Read {
             tokio::select! {
                 read = Box::pin(self.run_at_own_node(level)) => match read {
                     Ok(chunk) => return Ok(chunk),
-                    Err(error) => is_own_faulty = !is_over_limit(&error),
+                    Err(error) => is_own_faulty = !is_due_to_caller(&error, self.account.credential.meters.quota),
                 },
                 () = own.lost(group) => {}
             }
@@ -142,14 +142,16 @@ impl Read {
     }
 }
 
-/// Whether a node has turned the caller away, which says nothing about its replica.
-fn is_over_limit(error: &ReadError) -> bool {
-    matches!(
-        error,
-        ReadError::Other(
-            ClientError::Refused { .. } | ClientError::Server { code: ErrorCode::Overloaded, .. }
-        )
-    )
+/// Whether a node has turned the caller away, or may have delayed it to enforce its quota. That
+/// says nothing about the replica, which other callers use too.
+fn is_due_to_caller(error: &ReadError, quota: Quota) -> bool {
+    match error {
+        ReadError::Other(ClientError::Refused { .. }) => true,
+        ReadError::Other(ClientError::Server { code, .. }) => {
+            matches!(code, ErrorCode::Overloaded | ErrorCode::Denied)
+        }
+        _ => quota.read_bytes_per_s.or(quota.requests_per_s).is_some(),
+    }
 }
 
 /// A background read for the next fetch. Its task drops the records after [`KEEP_TIME`].

@@ -1,7 +1,8 @@
 //! Decides which broker serves a consumer that names its rack (KIP-392).
 //!
 //! Only a partition's leader redirects, so redirects cannot form a cycle. A follower whose replica
-//! is not current refuses the fetch, which sends the consumer back to the leader.
+//! is not current refuses the fetch, which sends most consumers back to the leader. Some ignore
+//! the refusal, so the follower then serves them with the records of another node.
 
 use std::time::Duration;
 
@@ -23,6 +24,9 @@ const HOLD_MIN: Duration = Duration::from_secs(10);
 const HOLD_MAX: Duration = Duration::from_secs(120);
 /// The most redirects that a connection remembers.
 const REDIRECTS_MAX: usize = 4096;
+/// How often a partition is refused before it is served after all. A consumer that obeys comes back
+/// once, because the leader holds it only after a return without progress.
+const REFUSALS_MAX: u8 = 2;
 
 /// What to do with a partition that this broker does not serve.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -64,7 +68,10 @@ impl Routes {
 
     pub(super) fn of(&self, log: LogId, offset: u64, past: &mut Redirects) -> Option<Diversion> {
         let diversion = self.diverted.get(&log.group()).copied();
-        diversion.filter(|of| *of == Diversion::Refuse || past.permits(log, offset, Instant::now()))
+        diversion.filter(|of| match of {
+            Diversion::Redirect(_) => past.permits(log, offset, Instant::now()),
+            Diversion::Refuse => past.refuses(log, Instant::now()),
+        })
     }
 
     /// Waits until one of the replicas that the fetch relies on is no longer current.
@@ -92,7 +99,7 @@ impl Redirect {
     }
 }
 
-/// A connection's recent redirects.
+/// A connection's recent redirects and refusals.
 ///
 /// The leader cannot see every reason why a follower is of no use to a consumer. Redirecting again
 /// would stall the consumer, so one that returns without progress is *held*: the leader serves it.
@@ -102,9 +109,25 @@ pub(super) struct Redirects {
     /// When the last hold ends.
     held_until: Option<Instant>,
     purged_at: Option<Instant>,
+    /// How often each partition has been refused, and when the first of these refusals was.
+    refusals: FxHashMap<LogId, u8>,
+    refusing_since: Option<Instant>,
 }
 
 impl Redirects {
+    /// Returns whether to refuse a fetch, and remembers the decision.
+    fn refuses(&mut self, log: LogId, now: Instant) -> bool {
+        if self.refusing_since.is_none_or(|since| now >= since + AWAY_TIME_MAX) {
+            (self.refusals, self.refusing_since) = (FxHashMap::default(), Some(now));
+        }
+        if self.refusals.len() >= REDIRECTS_MAX && !self.refusals.contains_key(&log) {
+            return false;
+        }
+        let count = self.refusals.entry(log).or_default();
+        *count = count.saturating_add(1);
+        *count <= REFUSALS_MAX
+    }
+
     /// Returns whether to redirect a fetch at this offset, and remembers the decision.
     fn permits(&mut self, log: LogId, offset: u64, now: Instant) -> bool {
         match self.by_log.get(&log).copied().filter(|last| !last.has_expired(now)) {
@@ -143,6 +166,13 @@ mod tests {
         assert_eq!([(6, 302), (9, 311), (9, 312)].map(&mut permits), [false, false, true]);
         // A consumer that has lost 20 s is held for 80 s.
         assert_eq!([(9, 332), (10, 411), (10, 412)].map(&mut permits), [false, false, true]);
+    }
+
+    #[test]
+    fn a_consumer_that_ignores_refusals_is_served() {
+        let (mut redirects, start) = (Redirects::default(), Instant::now());
+        let refuses = |at_s| redirects.refuses(LogId(1), start + Duration::from_secs(at_s));
+        assert_eq!([0, 1, 2, 119, 120].map(refuses), [true, true, false, false, true]);
     }
 
     #[test]
