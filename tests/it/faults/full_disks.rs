@@ -12,7 +12,7 @@ use std::fs::File;
 use std::io::Write;
 use std::os::unix::fs::FileExt;
 
-use loggos_client::Position;
+use loggos_client::{Position, ReadLevel};
 
 use crate::harness;
 use crate::harness::loop_disk::LoopDisk;
@@ -96,6 +96,8 @@ fn node_starts_after_a_torn_write_on_a_disk_that_another_file_has_filled() {
     small.cluster.start_node(0);
     small.cluster.wait_for_leader();
     assert!(small.cluster.nodes[0].log().contains("a torn write"));
+    // The new leader has to choose the record again before a local read can see it.
+    assert_eq!(small.cluster.client().tail(ReadLevel::ReadIndex), Ok(Position(1)));
     check_records(&small.cluster, 0, 0..1);
 }
 
