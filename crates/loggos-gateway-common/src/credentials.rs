@@ -16,7 +16,7 @@ pub const REFUSAL_DELAY: Duration = Duration::from_millis(250);
 /// What has become of a [`Credential`] since it was looked up.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Validity {
-    /// Nothing has changed.
+    /// The secret still maps to the same token and permissions.
     Valid,
     /// The token has other permissions, so its client needs a new credential.
     Changed,

@@ -3,6 +3,7 @@
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
 
 pub(crate) use loggos_client::meters::Usage;
 use loggos_client::{Client, ClientError, Compression, Quota, Secret, Token};
@@ -15,11 +16,14 @@ use tokio::sync::{OnceCell, Semaphore};
 use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::budget::Budgets;
+use crate::isolation::Isolation;
 use crate::options::KafkaOptions;
 use crate::own_replicas::OwnClients;
 use crate::pacer::Pacer;
-use crate::tails::Isolation;
 
+/// How often Produce and Fetch revalidate the access token. This suffices because the nodes check
+/// the token on every append and read.
+pub(crate) const TOKEN_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Limits concurrent token lookups, so that unauthenticated clients cannot crowd out other
 /// requests.
 const LOOKUPS_MAX: usize = 16;

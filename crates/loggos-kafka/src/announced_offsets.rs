@@ -1,9 +1,9 @@
 //! Detects a producer that has announced offsets with AddOffsetsToTxn, but does not send them.
 //!
-//! librdkafka caches a consumer group's coordinator, and keeps that entry after it has discarded the
-//! broker for being absent from Metadata. It then waits for a connection that it never opens, and no
-//! timeout applies. It looks for the coordinator again only when one of its connections opens or
-//! closes, so the broker that has received the announcement closes its own.
+//! librdkafka caches a consumer group's coordinator, and keeps that entry after it has discarded
+//! the broker for being absent from Metadata. It then waits for a connection that it never opens,
+//! and no timeout applies. It looks for the coordinator again only when one of its connections
+//! opens or closes, so the broker that has received the announcement closes its own.
 //!
 //! Listing stopped brokers in Metadata would only postpone the problem, because the cache outlives
 //! any reasonable delay, and it would fail the tools that query every listed broker.

@@ -14,7 +14,7 @@ use crate::brokers::Brokers;
 use crate::groups::Groups;
 use crate::options::KafkaOptions;
 use crate::own_replicas::OwnReplicas;
-use crate::tails::{Pollers, Tails};
+use crate::tails::{Pollers, Tails, poll_options};
 use crate::time_bounds::TimeBounds;
 use crate::topics::Topics;
 
@@ -53,7 +53,7 @@ impl App {
         }
         let (pollers, homes) = (Pollers::connect(&options).await?, client.group_count().await?);
         let brokers = Brokers::start(client.clone(), &options, more_addresses);
-        let own_replicas = OwnReplicas::new(brokers.clone(), &options);
+        let own_replicas = OwnReplicas::new(brokers.clone(), &options, poll_options(&options));
         let app = Arc::new(App {
             accounts: Accounts::new(client.clone(), &options),
             topics: Topics::start(client.clone()),

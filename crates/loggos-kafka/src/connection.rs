@@ -31,22 +31,17 @@ use responses::{Response, Responses};
 use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::accounts::Usage;
+use crate::accounts::{TOKEN_CHECK_INTERVAL, Usage};
 use crate::api::{Fetch, FirstBatches, Key, Produce, Request, Rotation};
 use crate::app::App;
 use crate::budget::{Reservation, SHARE_BYTES};
 use crate::caller::Caller;
-
-pub(crate) use scram::Hash;
 
 /// Idle connections are closed after this time, which is Kafka's default. Java's client closes them
 /// a minute earlier.
 const IDLE_TIME_MAX: Duration = Duration::from_secs(600);
 /// After this time, a client that has not logged in is disconnected if the connection limit is hit.
 const LOGIN_GRACE: Duration = Duration::from_secs(2);
-/// How often Produce and Fetch revalidate the access token. This suffices because the nodes check
-/// the token on every append and read.
-pub(crate) const TOKEN_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const SMALL_RESPONSE_BYTES_MAX: usize = 32 * 1024;
 /// How long a response waits for memory. This is long enough for a stalled client that holds the
 /// memory to be disconnected.
@@ -195,7 +190,7 @@ impl Connection {
                 arrived.or(Err(Closed::Disconnected))?
             }
             () = self.caller.announced_offsets.overdue(&self.caller.app) => Err(Closed::because(
-                "its transaction's offsets are late; reconnecting makes it look for their coordinator",
+                "its transaction's offsets are late, so it must look for their coordinator again",
             )),
         }
     }

@@ -23,6 +23,7 @@ mod connection;
 mod epoch_clock;
 mod error;
 pub mod groups;
+mod isolation;
 mod last_join;
 pub mod leadership;
 pub mod operator;

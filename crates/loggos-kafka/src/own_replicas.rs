@@ -15,8 +15,8 @@ use tokio::sync::{Mutex, watch};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::brokers::Brokers;
+use crate::isolation::Isolation;
 use crate::options::KafkaOptions;
-use crate::tails::{Isolation, poll_options};
 
 const PROBE_INTERVAL: Duration = Duration::from_millis(500);
 const PROBE_TIME_MAX: Duration = Duration::from_secs(1);
@@ -64,8 +64,12 @@ pub(crate) struct OwnReplicas {
 }
 
 impl OwnReplicas {
-    pub(crate) fn new(brokers: Arc<Brokers>, options: &KafkaOptions) -> Arc<OwnReplicas> {
-        let polls = poll_options(options);
+    /// `polls` are the options of a client for long polls.
+    pub(crate) fn new(
+        brokers: Arc<Brokers>,
+        options: &KafkaOptions,
+        polls: ClientOptions,
+    ) -> Arc<OwnReplicas> {
         Arc::new(OwnReplicas {
             brokers,
             address: options.own_address.clone(),

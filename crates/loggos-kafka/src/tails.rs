@@ -20,10 +20,10 @@ use rustc_hash::FxHashMap;
 use tokio::sync::{Semaphore, watch};
 use tokio::time::{Instant, sleep};
 
+use crate::isolation::Isolation;
 use crate::options::KafkaOptions;
 use crate::own_replicas::OwnReplicas;
 use crate::topics::Topic;
-use crate::wire::{Decoded, Malformed, Reader};
 
 /// The maximum number of concurrent long polls. It leaves a quarter of a node's limit to other
 /// clients.
@@ -38,40 +38,6 @@ const LOOKUP_INTERVAL: Duration = Duration::from_millis(200);
 const FIRST_AGE_MAX: Duration = Duration::from_secs(1);
 /// The entries of outdated topics are dropped each time that this many partitions have been added.
 const PARTITIONS_BETWEEN_PURGES: usize = 64 * 1024;
-
-/// Which records a consumer reads.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(crate) enum Isolation {
-    Uncommitted,
-    Committed,
-}
-
-impl Isolation {
-    pub(crate) fn decode(input: &mut Reader) -> Decoded<Isolation> {
-        match input.i8()? {
-            0 => Ok(Isolation::Uncommitted),
-            1 => Ok(Isolation::Committed),
-            _ => Err(Malformed("its isolation level is unknown")),
-        }
-    }
-
-    /// Connects a client that reads at this level.
-    pub(crate) async fn connect(
-        self,
-        targets: &[String],
-        options: ClientOptions,
-    ) -> Result<Client, ClientError> {
-        match self {
-            Isolation::Uncommitted => Client::connect_uncommitted(targets.to_vec(), options).await,
-            Isolation::Committed => Client::connect(targets.to_vec(), options).await,
-        }
-    }
-
-    /// Where the log ends at this level, according to a read.
-    pub(crate) fn end_of(self, read: &StoredRead) -> u64 {
-        if self == Isolation::Committed { read.stable().0 } else { read.tail.0 }
-    }
-}
 
 /// A log's first position and tail, as known to the gateway.
 #[derive(Clone, Copy, Debug, Default)]

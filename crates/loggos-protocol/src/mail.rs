@@ -188,7 +188,8 @@ encode_enums! {
     MailRequest {
         0 Deliver(era, parcel), 1 Acknowledge(era, group, count),
         2 DescribeLogs(logs, is_linearizable), 3 Wake, 4 Subscribe(group), 5 ListGroups,
-        6 CreateSpread(config), 7 CreateToken(seen, creation), 8 EditToken(command), 9 FindToken(name)
+        6 CreateSpread(config), 7 CreateToken(seen, creation), 8 EditToken(command),
+        9 FindToken(name)
     }
     MailChange {
         0 BeginEra, 1 Subscribe(group), 2 Create(config, groups), 3 Receive(parcel, has_room),

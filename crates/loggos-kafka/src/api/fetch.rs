@@ -24,7 +24,7 @@ use crate::accounts::Usage;
 use crate::budget::Reservation;
 use crate::caller::Caller;
 use crate::error::Code;
-use crate::tails::Isolation;
+use crate::isolation::Isolation;
 use crate::wire::{Decoded, Reader, Writer};
 
 /// The maximum size of the records in a response. The first batch may exceed it.

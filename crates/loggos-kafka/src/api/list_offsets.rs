@@ -11,7 +11,7 @@ use tokio::time::{Instant, timeout_at};
 use super::call::Call;
 use crate::caller::{Caller, partition_failure};
 use crate::error::{Code, Failure};
-use crate::tails::Isolation;
+use crate::isolation::Isolation;
 use crate::topics::log_name;
 use crate::wire::{Decoded, Reader, Writer};
 use search::{Found, Search};

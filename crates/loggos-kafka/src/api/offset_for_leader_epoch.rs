@@ -7,7 +7,7 @@ use super::call::Call;
 use super::list_offsets::{LATEST, Wanted, find_all};
 use crate::caller::Caller;
 use crate::error::Code;
-use crate::tails::Isolation;
+use crate::isolation::Isolation;
 use crate::wire::{Decoded, Reader, Writer};
 
 pub(super) struct OffsetForLeaderEpoch {

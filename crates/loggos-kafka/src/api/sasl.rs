@@ -4,9 +4,15 @@ use bytes::Bytes;
 
 use super::call::Call;
 use crate::caller::Caller;
-use crate::connection::Hash;
 use crate::error::{Code, Failure};
 use crate::wire::{Decoded, Reader, Writer};
+
+/// The hash function of a SCRAM mechanism.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Hash {
+    Sha256,
+    Sha512,
+}
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Mechanism {

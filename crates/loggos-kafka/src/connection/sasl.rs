@@ -9,9 +9,9 @@ use ring::rand::{SystemRandom, generate};
 use tokio::time::sleep;
 
 use super::frames::{Closed, FrameReader, FrameWriter};
-use super::scram::{self, Greeting, Hash};
+use super::scram::{self, ClientFirst};
 use crate::accounts::Account;
-use crate::api::{Call, Key, Mechanism, Request, SaslAuthenticate};
+use crate::api::{Call, Hash, Key, Mechanism, Request, SaslAuthenticate};
 use crate::app::App;
 use crate::budget::Reservation;
 use crate::error::Code;
@@ -62,21 +62,21 @@ impl Exchange<'_> {
 
     async fn scram(&mut self, app: &App, hash: Hash) -> Result<Arc<Account>, Closed> {
         let (message, reply) = self.receive().await?;
-        let greeting = match Greeting::parse(&message) {
+        let first = match ClientFirst::parse(&message) {
             None => return Err(self.refuse(reply, MALFORMED).await),
             Some(it) if it.user == Token::ROOT_NAME => {
                 return Err(self.refuse(reply, ROOT_USER).await);
             }
-            Some(greeting) => greeting,
+            Some(first) => first,
         };
-        let found = app.accounts.verifiers(&greeting.user).await?;
+        let found = app.accounts.verifiers(&first.user).await?;
         let (secret, verifiers) = found.unzip();
         let own = app.options.client.token.as_ref().map_or("", Secret::expose);
-        let verifiers = verifiers.unwrap_or_else(|| scram::decoy(&greeting.user, own.as_bytes()));
+        let verifiers = verifiers.unwrap_or_else(|| scram::decoy(&first.user, own.as_bytes()));
         let random =
             generate(&SystemRandom::new()).map_err(|_| Closed::because("no randomness"))?;
         let random = format!("{:032x}", u128::from_le_bytes(random.expose()));
-        let challenge = greeting.challenge(hash, verifiers, &random);
+        let challenge = first.challenge(hash, verifiers, &random);
         self.send(reply, &challenge.message).await?;
 
         let (message, reply) = self.receive().await?;

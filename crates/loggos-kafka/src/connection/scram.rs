@@ -5,16 +5,11 @@ use base64::engine::general_purpose::STANDARD;
 use loggos_protocol::token_records::Verifiers;
 use ring::{digest, hmac};
 
-/// The hash function of a SCRAM mechanism.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Hash {
-    Sha256,
-    Sha512,
-}
+use crate::api::Hash;
 
 /// The client's first message.
 #[derive(Debug)]
-pub(super) struct Greeting<'a> {
+pub(super) struct ClientFirst<'a> {
     pub(super) user: String,
     /// The part before the user, which the final message must repeat.
     header: &'a str,
@@ -22,8 +17,8 @@ pub(super) struct Greeting<'a> {
     nonce: &'a str,
 }
 
-impl<'a> Greeting<'a> {
-    pub(super) fn parse(message: &'a [u8]) -> Option<Greeting<'a>> {
+impl<'a> ClientFirst<'a> {
+    pub(super) fn parse(message: &'a [u8]) -> Option<ClientFirst<'a>> {
         let message = str::from_utf8(message).ok()?;
         let (binding, rest) = message.split_once(',')?;
         let (identity, bare) = rest.split_once(',')?;
@@ -31,7 +26,7 @@ impl<'a> Greeting<'a> {
         let (user, nonce) =
             (fields.next()?.strip_prefix("n=")?, fields.next()?.strip_prefix("r=")?);
         let is_own = identity.is_empty() || identity.strip_prefix("a=") == Some(user);
-        (["n", "y"].contains(&binding) && is_own).then(|| Greeting {
+        (["n", "y"].contains(&binding) && is_own).then(|| ClientFirst {
             user: user.replace("=2C", ",").replace("=3D", "="),
             header: &message[..message.len() - bare.len()],
             bare,
@@ -39,19 +34,19 @@ impl<'a> Greeting<'a> {
         })
     }
 
-    /// Answers the greeting. `random` must be unpredictable.
+    /// Answers this message. `random` must be unpredictable.
     pub(super) fn challenge(self, hash: Hash, verifiers: Verifiers, random: &str) -> Challenge<'a> {
         let nonce = format!("{}{random}", self.nonce);
         let (salt, iterations) = (STANDARD.encode(verifiers.salt), verifiers.iterations);
         let message = format!("r={nonce},s={salt},i={iterations}");
-        Challenge { greeting: self, hash, verifiers, nonce, message }
+        Challenge { first: self, hash, verifiers, nonce, message }
     }
 }
 
 /// An exchange that waits for the client's proof.
 #[derive(Debug)]
 pub(super) struct Challenge<'a> {
-    greeting: Greeting<'a>,
+    first: ClientFirst<'a>,
     hash: Hash,
     verifiers: Verifiers,
     nonce: String,
@@ -71,14 +66,14 @@ impl Challenge<'_> {
             Hash::Sha512 => (hmac::HMAC_SHA512, &self.verifiers.sha512[..]),
         };
         let (stored_key, server_key) = keys.split_at(keys.len() / 2);
-        let transcript = format!("{},{},{signed}", self.greeting.bare, self.message);
+        let transcript = format!("{},{},{signed}", self.first.bare, self.message);
         let sign = |key| hmac::sign(&hmac::Key::new(algorithm, key), transcript.as_bytes());
         let mut client_key = STANDARD.decode(proof).ok()?;
         client_key.iter_mut().zip(sign(stored_key).as_ref()).for_each(|(byte, mask)| *byte ^= mask);
         // The time of this comparison reveals nothing, because a client cannot choose the digest.
         let is_proved =
             digest::digest(algorithm.digest_algorithm(), &client_key).as_ref() == stored_key;
-        (is_proved && is_fresh && header == self.greeting.header.as_bytes())
+        (is_proved && is_fresh && header == self.first.header.as_bytes())
             .then(|| format!("v={}", STANDARD.encode(sign(server_key))))
     }
 }
@@ -119,8 +114,8 @@ mod tests {
     fn accepts(password: &str, signed: &str) -> bool {
         let sha256 = keys("right")[1..].concat().try_into().unwrap();
         let verifiers = Verifiers { iterations: 1, salt: SALT, sha256, sha512: [0; 128] };
-        let greeting = Greeting::parse(b"n,,n=shop,r=own").unwrap();
-        let challenge = greeting.challenge(Hash::Sha256, verifiers, "fresh");
+        let first = ClientFirst::parse(b"n,,n=shop,r=own").unwrap();
+        let challenge = first.challenge(Hash::Sha256, verifiers, "fresh");
         let transcript = format!("n=shop,r=own,{},{signed}", challenge.message);
         let [client, stored, server] = keys(password);
         let signature = sign(&stored, &transcript);
@@ -140,8 +135,8 @@ mod tests {
     }
 
     #[test]
-    fn greeting_names_one_user_and_binds_no_channel() {
-        let user = |message: &str| Greeting::parse(message.as_bytes()).map(|it| it.user);
+    fn first_message_names_one_user_and_binds_no_channel() {
+        let user = |message: &str| ClientFirst::parse(message.as_bytes()).map(|it| it.user);
         assert_eq!(user("n,,n=a=2Cb=3D2C,r=x,more=1").as_deref(), Some("a,b=2C"));
         assert_eq!(user("y,a=shop,n=shop,r=x").as_deref(), Some("shop"));
         for wrong in ["", "n,a=root,n=shop,r=x", "p=tls-unique,,n=shop,r=x", "n,,m=x,n=shop,r=x"] {

@@ -12,11 +12,11 @@ const FREE_FORM_PREFIXES: [&str; 2] = ["kafka-groups/", "kafka-transactions/"];
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Permission {
-    /// [`Action::Append`]
+    /// Append records, and raise fences.
     Append,
-    /// [`Action::Read`]
+    /// Read and follow records.
     Read,
-    /// [`Action::Trim`]
+    /// Drop the records below a position.
     Trim,
     /// [`Action::Manage`], which includes `Create`, `Delete`, `Alter` and `AlterConfigs`.
     Manage,

@@ -33,7 +33,7 @@ const ERA_NUMBERS: u64 = 1 << 40;
 
 /// The inputs of a change, and the messages that result from it.
 pub(crate) struct Context {
-    /// The home itself.
+    /// The home in which the command is applied.
     pub group: GroupId,
     pub token: TokenId,
     pub time_ms: u64,

@@ -75,15 +75,15 @@ impl Secured {
             let (code, _, text) = (reply.i16().unwrap(), reply.nullable_string(), reply.bytes());
             if code == 0 { Ok(String::from_utf8(text.unwrap().into()).unwrap()) } else { Err(code) }
         };
-        let greeting = format!("n={user},r=abc");
-        let challenge = exchange(format!("n,,{greeting}"))?;
+        let first = format!("n={user},r=abc");
+        let challenge = exchange(format!("n,,{first}"))?;
         let fields = Vec::from_iter(challenge.split(',').map(|field| &field[2..]));
         let (salt, iterations) = (STANDARD.decode(fields[1]).unwrap(), fields[2].parse().unwrap());
         let mut salted = vec![0; mac.digest_algorithm().output_len()];
         let iterations = NonZeroU32::new(iterations).unwrap();
         pbkdf2::derive(stretch, iterations, &salt, secret.expose().as_bytes(), &mut salted);
         let (key, signed) = (sign(&salted, "Client Key"), format!("c=biws,r={}", fields[0]));
-        let transcript = format!("{greeting},{challenge},{signed}");
+        let transcript = format!("{first},{challenge},{signed}");
         let mask = sign(digest::digest(mac.digest_algorithm(), &key).as_ref(), &transcript);
         let proof = STANDARD.encode(Vec::from_iter(key.iter().zip(mask).map(|(a, b)| a ^ b)));
         let signature = STANDARD.encode(sign(&sign(&salted, "Server Key"), &transcript));

@@ -16,7 +16,7 @@ const LARGE_BYTES: usize = 900_000;
 const TIMING: [&str; 2] = ["--heartbeat-interval=250", "--election-timeout=2500"];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Answer {
+enum Reply {
     Records,
     Nothing,
     /// The index of the preferred node.
@@ -24,8 +24,8 @@ enum Answer {
     Failed(i16),
 }
 
-fn failed(code: Code) -> Answer {
-    Answer::Failed(code.into())
+fn failed(code: Code) -> Reply {
+    Reply::Failed(code.into())
 }
 
 fn zone(node: usize) -> String {
@@ -59,7 +59,7 @@ impl Consumer {
         });
     }
 
-    fn receive(&mut self) -> Vec<Answer> {
+    fn receive(&mut self) -> Vec<Reply> {
         let mut response = self.kafka.receive().unwrap();
         assert_eq!(response.i32().and(response.i16()), Ok(0));
         let id = response.i32().unwrap();
@@ -68,10 +68,10 @@ impl Consumer {
             let code = input.i32().and(input.i16())?;
             let _bounds_and_aborted = (input.i64()?, input.i64()?, input.i64()?, input.i32()?);
             Ok(match (code, input.i32()?, input.bytes()?.is_empty()) {
-                (0, -1, false) => Answer::Records,
-                (0, -1, true) => Answer::Nothing,
-                (0, broker, true) => Answer::Redirect(broker as usize - 1),
-                (code, -1, true) => Answer::Failed(code),
+                (0, -1, false) => Reply::Records,
+                (0, -1, true) => Reply::Nothing,
+                (0, broker, true) => Reply::Redirect(broker as usize - 1),
+                (code, -1, true) => Reply::Failed(code),
                 other => panic!("a contradictory answer: {other:?}"),
             })
         };
@@ -79,14 +79,14 @@ impl Consumer {
         topics.unwrap().concat()
     }
 
-    fn fetch(&mut self, offset: i64) -> Answer {
+    fn fetch(&mut self, offset: i64) -> Reply {
         self.send(0..1, offset);
         self.receive()[0]
     }
 
     /// Repeats a refused fetch, because a busy machine can delay a follower's probe. It reconnects,
     /// or the follower would give in and serve it from another node.
-    fn fetch_patiently(&mut self, offset: i64) -> Answer {
+    fn fetch_patiently(&mut self, offset: i64) -> Reply {
         let refused = failed(Code::NotLeaderOrFollower);
         wait_for("the follower serves", || {
             let answer = self.fetch(offset);
@@ -149,7 +149,7 @@ impl Zones {
     }
 
     /// Waits until the leader gives this answer to a new consumer in the zone of `home`.
-    fn wait_for_answer(&self, home: usize, offset: i64, answer: Answer) {
+    fn wait_for_answer(&self, home: usize, offset: i64, answer: Reply) {
         wait_for(&format!("the leader answers {answer:?}"), || {
             (self.consumer(self.leader(), home).fetch(offset) == answer).then_some(())
         });
@@ -160,7 +160,7 @@ impl Zones {
         let leader = self.leader();
         let [one, other] = [1, 2].map(|step| (leader + step) % 3);
         for home in [one, other] {
-            self.wait_for_answer(home, 0, Answer::Redirect(home));
+            self.wait_for_answer(home, 0, Reply::Redirect(home));
         }
         [leader, one, other]
     }
@@ -189,19 +189,19 @@ fn records_stay_in_the_consumers_zone() {
     }
     let [leader, follower, other] = zones.roles();
     zones.produce(leader, LARGE_BYTES);
-    assert_eq!(zones.consumer(leader, leader).fetch(0), Answer::Records);
-    assert_eq!(zones.consumer(leader, 9).fetch(0), Answer::Records, "no node is in that zone");
-    assert!(zones.crosses(|| assert_eq!(zones.consumer(other, 9).fetch(0), Answer::Records)));
+    assert_eq!(zones.consumer(leader, leader).fetch(0), Reply::Records);
+    assert_eq!(zones.consumer(leader, 9).fetch(0), Reply::Records, "no node is in that zone");
+    assert!(zones.crosses(|| assert_eq!(zones.consumer(other, 9).fetch(0), Reply::Records)));
 
     for (is_committed, tail) in [(false, 1), (true, 2)] {
         let mut consumer = Consumer { is_committed, ..zones.consumer(follower, follower) };
-        assert!(!zones.crosses(|| assert_eq!(consumer.fetch_patiently(0), Answer::Records)));
+        assert!(!zones.crosses(|| assert_eq!(consumer.fetch_patiently(0), Reply::Records)));
         consumer.wait_ms = 200;
-        assert_eq!(consumer.fetch_patiently(tail), Answer::Nothing);
+        assert_eq!(consumer.fetch_patiently(tail), Reply::Nothing);
         assert!(!zones.crosses(|| {
             zones.produce(leader, LARGE_BYTES);
             consumer.wait_ms = 30_000;
-            assert_eq!(consumer.fetch_patiently(tail), Answer::Records);
+            assert_eq!(consumer.fetch_patiently(tail), Reply::Records);
         }));
     }
 
@@ -223,14 +223,14 @@ fn a_follower_hides_open_and_aborted_transactions() {
     let mut consumer = Consumer { is_committed: true, ..zones.consumer(follower, follower) };
     let mut producer = Producer::start(&zones.brokers[leader], true);
     producer.send(0).unwrap();
-    assert_eq!(hasty.fetch_patiently(0), Answer::Records);
+    assert_eq!(hasty.fetch_patiently(0), Reply::Records);
     consumer.wait_ms = 200;
-    assert_eq!(consumer.fetch_patiently(0), Answer::Nothing);
+    assert_eq!(consumer.fetch_patiently(0), Reply::Nothing);
     producer.end(false).unwrap();
     producer.send(0).unwrap();
     producer.end(true).unwrap();
     consumer.wait_ms = 30_000;
-    assert_eq!(consumer.fetch_patiently(1), Answer::Records);
+    assert_eq!(consumer.fetch_patiently(1), Reply::Records);
     assert_eq!(super::transactions::committed_up_to(&mut consumer.kafka, 0, 2), [1]);
 }
 
@@ -240,22 +240,22 @@ fn a_session_reports_redirects_and_a_returning_consumer_is_served() {
     let mut zones = Zones::start(PARTITIONS);
     let [leader, follower, _] = zones.roles();
     zones.cluster.kill_node(follower);
-    zones.wait_for_answer(follower, 0, Answer::Nothing);
+    zones.wait_for_answer(follower, 0, Reply::Nothing);
     let mut consumer = Consumer { wait_ms: 50, ..zones.consumer(leader, follower) };
     let mut fetch = |partitions| {
         consumer.send(partitions, 0);
         consumer.receive()
     };
-    assert_eq!(fetch(0..PARTITIONS), [Answer::Nothing; PARTITIONS as usize]);
+    assert_eq!(fetch(0..PARTITIONS), [Reply::Nothing; PARTITIONS as usize]);
     assert_eq!(fetch(0..0), []);
 
     zones.start_node(follower, &[]);
     let news = wait_for("news", || Some(fetch(0..0)).filter(|news| !news.is_empty()));
-    assert_eq!(news, [Answer::Redirect(follower); PARTITIONS as usize]);
+    assert_eq!(news, [Reply::Redirect(follower); PARTITIONS as usize]);
     // The consumer stays, as if it could not reach the follower.
     zones.produce(leader, 1);
     let news = wait_for("news", || Some(fetch(0..0)).filter(|news| !news.is_empty()));
-    assert_eq!(news, [Answer::Records]);
+    assert_eq!(news, [Reply::Records]);
 }
 
 #[test]
@@ -264,7 +264,7 @@ fn a_follower_that_falls_behind_sends_its_consumers_back_without_a_reset() {
     let [leader, follower, other] = zones.roles();
     let mut consumer = zones.consumer(follower, follower);
     zones.produce(leader, 1);
-    assert_eq!(consumer.fetch_patiently(0), Answer::Records);
+    assert_eq!(consumer.fetch_patiently(0), Reply::Records);
 
     consumer.wait_ms = 30_000;
     consumer.send(0..1, 1);
@@ -273,18 +273,18 @@ fn a_follower_that_falls_behind_sends_its_consumers_back_without_a_reset() {
     (0..2).for_each(|_| _ = zones.produce(leader, 1));
     // The follower's replica lacks this offset. Its gateway can still reach the leader.
     let refused = failed(Code::NotLeaderOrFollower);
-    assert!([Answer::Records, refused].contains(&ahead.fetch(2)));
-    assert!([Answer::Records, refused].contains(&consumer.receive()[0]));
+    assert!([Reply::Records, refused].contains(&ahead.fetch(2)));
+    assert!([Reply::Records, refused].contains(&consumer.receive()[0]));
     wait_for("the follower refuses", || (ahead.fetch(2) == refused).then_some(()));
-    zones.wait_for_answer(follower, 1, Answer::Records);
+    zones.wait_for_answer(follower, 1, Reply::Records);
 
     zones.proxies.cut_off(None);
-    zones.wait_for_answer(follower, 1, Answer::Redirect(follower));
-    assert_eq!(ahead.fetch_patiently(2), Answer::Records);
+    zones.wait_for_answer(follower, 1, Reply::Redirect(follower));
+    assert_eq!(ahead.fetch_patiently(2), Reply::Records);
 
     // Now a gateway is cut off too, so its lookups would wait for their timeout of 10 s.
     let mut consumer = zones.consumer(other, other);
-    assert_eq!(consumer.fetch_patiently(0), Answer::Records);
+    assert_eq!(consumer.fetch_patiently(0), Reply::Records);
     zones.proxies.cut_off(Some(other as u16 + 1));
     zones.proxies.silence_clients();
     let began = Instant::now();
@@ -305,7 +305,7 @@ fn a_witness_is_never_preferred() {
         (kafka.metadata(&[], false).brokers.len() == 4).then_some(())
     });
     zones.produce(leader, 1);
-    assert_eq!(zones.consumer(leader, witness).fetch(0), Answer::Records);
+    assert_eq!(zones.consumer(leader, witness).fetch(0), Reply::Records);
 }
 
 #[test]
@@ -319,23 +319,23 @@ fn consumers_follow_a_replica_that_placement_moves() {
     let [leader, follower, _] = zones.roles();
     zones.produce(leader, LARGE_BYTES);
     let mut consumer = zones.consumer(follower, follower);
-    assert!(!zones.crosses(|| assert_eq!(consumer.fetch_patiently(0), Answer::Records)));
-    assert_eq!(zones.consumer(leader, newcomer).fetch(0), Answer::Records);
+    assert!(!zones.crosses(|| assert_eq!(consumer.fetch_patiently(0), Reply::Records)));
+    assert_eq!(zones.consumer(leader, newcomer).fetch(0), Reply::Records);
 
     for (from, to) in [(follower, newcomer), (newcomer, follower)] {
         let command = format!("group move 0 --from {} --to {}", from + 1, to + 1);
         wait_for("the move begins", || zones.cluster.command(&command).ok());
-        zones.wait_for_answer(to, 0, Answer::Redirect(to));
-        zones.wait_for_answer(from, 0, Answer::Records);
+        zones.wait_for_answer(to, 0, Reply::Redirect(to));
+        zones.wait_for_answer(from, 0, Reply::Records);
         let mut left = zones.consumer(from, from);
         wait_for("the former replica refuses", || {
             (left.fetch(0) == failed(Code::NotLeaderOrFollower)).then_some(())
         });
         wait_for("a consumer that stays is served", || {
-            (left.fetch(0) == Answer::Records).then_some(())
+            (left.fetch(0) == Reply::Records).then_some(())
         });
         let mut moved = zones.consumer(to, to);
-        assert_eq!(moved.fetch_patiently(0), Answer::Records);
-        assert!(!zones.crosses(|| assert_eq!(moved.fetch_patiently(0), Answer::Records)));
+        assert_eq!(moved.fetch_patiently(0), Reply::Records);
+        assert!(!zones.crosses(|| assert_eq!(moved.fetch_patiently(0), Reply::Records)));
     }
 }

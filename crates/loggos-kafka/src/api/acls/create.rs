@@ -7,11 +7,11 @@ use tokio::time::sleep;
 
 use super::binding::Binding;
 use super::{edit_failure, require_tokens};
+use crate::accounts::TOKEN_CHECK_INTERVAL;
 use crate::api::admin::{change_each, write_result};
 use crate::api::call::Call;
 use crate::api::operations::require_admin;
 use crate::caller::Caller;
-use crate::connection::TOKEN_CHECK_INTERVAL;
 use crate::error::{Code, Failure};
 use crate::wire::{Decoded, Reader, Writer};
 

@@ -15,9 +15,10 @@ use super::routes::{Diversion, Redirects, Routes};
 use crate::api::topic_lookup::TopicKey;
 use crate::caller::{Caller, partition_failure};
 use crate::error::Code;
+use crate::isolation::Isolation;
 use crate::records::Fetched;
 use crate::store_errors;
-use crate::tails::{Bounds, Isolation, Tail};
+use crate::tails::{Bounds, Tail};
 use crate::topics::{Topic, log_name, read_partitions};
 use crate::wire::{Decoded, Reader, Writer};
 

@@ -17,8 +17,8 @@ use tokio::time::timeout;
 use crate::accounts::Account;
 use crate::app::App;
 use crate::budget::Reservation;
+use crate::isolation::Isolation;
 use crate::records::Fetched;
-use crate::tails::Isolation;
 
 /// Prefetched records are dropped if no fetch claims them within this time.
 const KEEP_TIME: Duration = Duration::from_secs(1);
@@ -56,12 +56,12 @@ impl Read {
     pub(super) async fn run(mut self, level: ReadLevel) -> Result<Chunk, ReadError> {
         let (app, client, offset) = (self.app.clone(), self.client.clone(), self.offset);
         let (own, group) = (&app.own_replicas, client.log().group());
-        let mut is_own_faulty = false;
+        let (quota, mut is_own_faulty) = (self.account.credential.meters.quota, false);
         if own.is_current(group) {
             tokio::select! {
                 read = Box::pin(self.run_at_own_node(level)) => match read {
                     Ok(chunk) => return Ok(chunk),
-                    Err(error) => is_own_faulty = !is_due_to_caller(&error, self.account.credential.meters.quota),
+                    Err(error) => is_own_faulty = !is_due_to_caller(&error, quota),
                 },
                 () = own.lost(group) => {}
             }

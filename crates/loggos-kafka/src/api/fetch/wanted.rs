@@ -14,7 +14,8 @@ use super::session::Session;
 use crate::api::topic_lookup::TopicKey;
 use crate::caller::Caller;
 use crate::error::Code;
-use crate::tails::{Bounds, Isolation, Tail, TopicTails};
+use crate::isolation::Isolation;
+use crate::tails::{Bounds, Tail, TopicTails};
 use crate::wire::Writer;
 
 /// The size of a partition without records in a response.
