@@ -472,7 +472,7 @@ fn s2_requests_on_records() {
 fn observe_basin(root: &Holder, basin: &str) -> Value {
     let get = |path: &str| root.s2(basin, &format!("GET /v1/{path}"), Value::Null);
     // A basin that is being deleted is still listed for a while, with the time of its deletion.
-    let listed = get(&format!("basins?prefix={basin}&limit=1")).ok()["basins"][0].take();
+    let listed = get(&format!("basins?prefix={basin}&limit=1")).ok()["basins"][0].clone();
     let is_live = listed["name"] == basin && listed["deleted_at"].is_null();
     let settings = |path: &str| Some(get(path)).filter(|reply| is_live && reply.status == 200);
     let settings = |path: &str| settings(path).map(|reply| reply.json());

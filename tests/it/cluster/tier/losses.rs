@@ -40,7 +40,8 @@ fn a_lost_object_is_reported_until_it_is_put_back() {
     assert!(tiered.cluster.command("status --check healthy").is_err());
     objects_of_kind(&tiered, "index").iter().for_each(|index| fs::remove_file(index).unwrap());
     wait_for_problem(&tiered.cluster, "cannot be rebuilt");
-    assert!(tiered.cluster.command("tier rebuild").unwrap_err().contains("lacked objects"));
+    let error = tiered.cluster.command("tier rebuild").unwrap_err();
+    assert!(error.contains("lacked objects"), "{error}");
     tiered.add(1);
 
     fs::rename(&hidden, &object).unwrap();
