@@ -8,6 +8,7 @@ import org.apache.kafka.common.serialization.ByteArraySerializer;
  * A load for transaction_speed.py, which prints the records per second after a warm-up. The arguments are the brokers,
  * the topic, its partitions, the producers, a record's bytes, the seconds to warm up and to measure, and the milliseconds
  * between commits. With 0 ms, a transaction has one record for each partition. With -1 ms, there are no transactions.
+ * Any further arguments are settings of the client, as NAME=VALUE.
  */
 public class JavaTransactionLoad {
     public static void main(String[] args) throws Exception {
@@ -29,6 +30,10 @@ public class JavaTransactionLoad {
         long commitNs = Long.parseLong(args[7]) * 1_000_000;
         var config = new HashMap<String, Object>(Map.of("bootstrap.servers", args[0], "batch.size", 256 << 10));
         if (commitNs >= 0) config.put("transactional.id", UUID.randomUUID().toString());
+        for (var setting : Arrays.copyOfRange(args, 8, args.length)) {
+            var parts = setting.split("=", 2);
+            config.put(parts[0], parts[1]);
+        }
         var failure = new AtomicReference<Exception>();
         Callback noteFailure = (metadata, error) -> failure.compareAndSet(null, error);
         double rate = 0;
@@ -44,9 +49,11 @@ public class JavaTransactionLoad {
                             producer.send(new ProducerRecord<>(args[1], partition, null, value), noteFailure);
                         }
                     } while (System.nanoTime() < due);
+                    // The client's sender checks for unsent batches before it takes the lock on its requests, so an
+                    // EndTxn can overtake them. In the newer protocol, that commit fails with INVALID_TXN_STATE.
+                    producer.flush();
                     if (commitNs >= 0) producer.commitTransaction();
                 }
-                producer.flush();
                 rate = count * 1e9 / (System.nanoTime() - began);
             }
         }

@@ -13,17 +13,32 @@ def string(text):
     return len(text).to_bytes(2) + text.encode()
 
 
-def exchange(stream, frame):
+def send(stream, frame):
     stream.write(len(frame).to_bytes(4) + frame)
     stream.flush()
+
+
+def receive(stream):
     size = stream.read(4)
     assert size, "the broker has closed the connection"
     return stream.read(int.from_bytes(size))
 
 
+def exchange(stream, frame):
+    send(stream, frame)
+    return receive(stream)
+
+
 def call(stream, key, body):
     """Sends version 0 of a request, and returns the body of its response."""
     return exchange(stream, struct.pack(">hhi", key, 0, 1) + string("claims") + body)[4:]
+
+
+def claim(stream, name):
+    """Returns the producer id and the epoch."""
+    _, error, *user = struct.unpack(">ihqh", call(stream, INIT_PRODUCER_ID, string(name) + (60_000).to_bytes(4)))
+    assert error == 0, f"claiming {name} failed with error {error}"
+    return user
 
 
 def claim_in_turn(cluster, address, ids):
@@ -36,8 +51,7 @@ def claim_in_turn(cluster, address, ids):
             call(stream, SASL_HANDSHAKE, string("PLAIN"))
             exchange(stream, b"\0test\0" + cluster.token.read_bytes())
         for name in ids:
-            _, error, _, _ = struct.unpack(">ihqh", call(stream, INIT_PRODUCER_ID, string(name) + (60_000).to_bytes(4)))
-            assert error == 0, f"claiming {name} failed with error {error}"
+            claim(stream, name)
 
 
 def claim_ids(cluster, ids):
