@@ -673,8 +673,8 @@ impl Tiering {
                 self.upkeep.on_completed(now, output);
                 (Step::Idle, Some(now))
             }
-            (_, Err(error)) => {
-                let purges = self.upkeep.on_failed(&error);
+            (step, Err(error)) => {
+                let purges = self.upkeep.on_failed(&error, matches!(step, Step::Uploading { .. }));
                 if purges { (Step::Idle, Some(now)) } else { self.fail(now, error.text) }
             }
         };

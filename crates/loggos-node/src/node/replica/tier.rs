@@ -190,7 +190,7 @@ impl<'a> TierDriver<'a> {
                 JobOwner::Monitor => {
                     // The probe found damage. A garbage search rebuilds a damaged index.
                     if tiering.monitor.on_probed(now, from, result) {
-                        tiering.upkeep.garbage.search_soon();
+                        tiering.upkeep.garbage.search_thoroughly();
                     }
                 }
                 JobOwner::Read(number) => {

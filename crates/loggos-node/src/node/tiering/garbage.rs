@@ -108,10 +108,11 @@ impl GarbageCollector {
         self.stored_bytes = self.stored_bytes.map(|bytes| bytes + report.added_bytes);
     }
 
-    /// Requests a search that reads the whole manifest, and so finds any damage in it.
-    pub(crate) fn search_soon(&mut self) {
-        self.trusts_cache = false;
-        self.search_again();
+    /// Requests a search that reads the whole manifest, and so finds any damage in it. A search in
+    /// progress still counts. Otherwise repeated reports of damage could keep every search of a
+    /// large tier from ending, and its index would never be rebuilt.
+    pub(crate) fn search_thoroughly(&mut self) {
+        (self.trusts_cache, self.searched_at) = (false, None);
     }
 
     /// Requests a new search, and discards the result of any search in progress.
@@ -298,6 +299,16 @@ mod tests {
     use loggos_base::{LogId, Position};
 
     use super::*;
+
+    #[test]
+    fn a_search_that_finds_a_lost_index_counts_despite_another_report_of_the_loss() {
+        let job = Some(Job::Search(Arc::default(), None));
+        let mut collector = GarbageCollector { job, ..GarbageCollector::default() };
+        collector.search_thoroughly();
+        let lost = TierError { kind: TierErrorKind::Missing, text: "it is missing".to_owned() };
+        collector.on_completed(Instant(0), Err(lost));
+        assert!(collector.is_rebuild_due());
+    }
 
     #[test]
     fn a_large_tier_is_listed_less_often_until_it_changes() {

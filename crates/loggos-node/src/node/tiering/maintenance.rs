@@ -143,6 +143,17 @@ impl Maintenance {
         self.task.as_mut().map(|task| &mut task.stage)
     }
 
+    /// Ends the task with the error of a failed job, unless the job is an upload from before the
+    /// task. The operator's rebuild, for example, may succeed where an automatic one has failed.
+    pub(super) fn on_failed(&mut self, error: &str, was_upload: bool) {
+        // No upload begins during these stages.
+        let is_older_than_task =
+            was_upload && matches!(self.stage(), Some(Stage::Starting(_) | Stage::TakingOver(_)));
+        if !is_older_than_task {
+            self.end(Err(error.to_owned()));
+        }
+    }
+
     /// Ends the task that is under way, if there is one. A move goes on, because it does not depend
     /// on the present store.
     pub(super) fn end(&mut self, result: Result<MaintenanceReport, String>) {
@@ -154,5 +165,29 @@ impl Maintenance {
                 report
             }));
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_task_fails_only_with_its_own_jobs() {
+        let mut maintenance = Maintenance::default();
+        let poll = |maintenance: &mut Maintenance, id| {
+            let report = maintenance.poll(Instant(0), Some(id), TierMaintenance::Rebuild);
+            report.map(|report| report.is_done)
+        };
+        assert_eq!(poll(&mut maintenance, 1), Ok(false));
+        maintenance.on_failed("an automatic rebuild", true);
+        assert_eq!(poll(&mut maintenance, 1), Ok(false));
+        maintenance.on_failed("the inspection", false);
+        assert_eq!(poll(&mut maintenance, 1), Err("the inspection".to_owned()));
+
+        assert_eq!(poll(&mut maintenance, 2), Ok(false));
+        *maintenance.stage().unwrap() = Stage::Searching(TierMaintenance::Rebuild);
+        maintenance.on_failed("its rebuild", true);
+        assert_eq!(poll(&mut maintenance, 2), Err("its rebuild".to_owned()));
     }
 }

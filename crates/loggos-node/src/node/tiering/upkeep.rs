@@ -216,7 +216,7 @@ impl Upkeep {
     }
 
     /// Handles a failed job. Returns whether it starts deleting garbage because the store is full.
-    pub(super) fn on_failed(&mut self, error: &TierError) -> bool {
+    pub(super) fn on_failed(&mut self, error: &TierError, was_upload: bool) -> bool {
         self.custody.forget_store();
         if error.kind == TierErrorKind::Full
             && let Some(stage) = self.maintenance.stage()
@@ -226,7 +226,7 @@ impl Upkeep {
             *stage = Stage::Purging(None);
             return true;
         }
-        self.maintenance.end(Err(error.text.clone()));
+        self.maintenance.on_failed(&error.text, was_upload);
         false
     }
 
@@ -240,7 +240,8 @@ impl Upkeep {
             && let Stage::Starting(task) = *stage
         {
             *stage = Stage::Searching(task);
-            self.garbage.search_soon();
+            self.garbage.search_again();
+            self.garbage.search_thoroughly();
             match task {
                 TierMaintenance::Rebuild => self.garbage.request_rebuild(),
                 // Try to write a head first, to find out whether the store is full.
