@@ -5,6 +5,7 @@ use std::net::TcpStream;
 use std::process::{Output, Stdio};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use loggos_client::blocking::Client;
 use loggos_client::{ClientError, ClientOptions, ErrorCode, LogId, ReadLevel, Secret};
@@ -477,6 +478,34 @@ fn rules_are_granted_and_withdrawn_while_a_token_is_in_use() {
         fails(command(&gateway.cluster, Some(token), line), exit, words);
     }
     assert!(gateway.run("audit").contains("withdraw  shop"));
+}
+
+#[test]
+fn a_replica_that_has_missed_a_grant_neither_denies_an_append_nor_ends_its_session() {
+    let (mut cluster, keys, _folder) = secure_cluster(3, &[]);
+    let shop = succeeds(command(&cluster, None, "token create shop --rule read:default"));
+    cluster.store_chosen_watermark();
+    cluster.kill_node(2);
+    succeeds(command(&cluster, None, "token grant shop append:default"));
+    let token = Secret::new(&shop);
+    let options = ClientOptions { token, operation_timeout: TEST_TIMEOUT, ..keys.options() };
+    let client = Client::connect(cluster.addresses(), options.clone()).expect("it is known");
+    let before = client.append(&["before"]).expect("it is permitted").first;
+
+    (0..2).for_each(|node| cluster.kill_node(node));
+    cluster.start_node(2);
+    let newcomer = wait_for("the stale node knows the token", || {
+        Client::connect(cluster.addresses(), options.clone()).ok()
+    });
+    let mut positions = std::thread::scope(|scope| {
+        let appends = [&client, &newcomer].map(|of| scope.spawn(|| of.append(&["during"])));
+        // Both clients get time to ask the stale node while it is alone.
+        std::thread::sleep(Duration::from_secs(2));
+        cluster.start_node(0);
+        appends.map(|append| append.join().unwrap().expect("it is permitted").first)
+    });
+    positions.sort();
+    assert_eq!(positions, [before.plus(1), before.plus(2)]);
 }
 
 #[test]

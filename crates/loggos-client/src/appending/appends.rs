@@ -294,6 +294,13 @@ impl<T> AppendQueue<T> {
         }
     }
 
+    /// Drops all appends, because no session may be opened for them. The nonce stays: an earlier
+    /// one could reopen a live session, whose old results would then answer new appends.
+    #[cfg(feature = "tokio")]
+    pub(crate) fn on_session_denied(&mut self) {
+        *self = AppendQueue { nonce: self.nonce, ..AppendQueue::new(self.config) };
+    }
+
     /// Schedules all unanswered appends to be resent, in order.
     pub fn rewind(&mut self) {
         self.cursor = 0;
@@ -693,6 +700,12 @@ mod tests {
         queue.on_answer(S, Sequence(1), failed(ErrorCode::SessionExpired));
         let next = SessionConfig { nonce: 40 + NONCE_STEP, ..CONFIG };
         assert_eq!(queue.next_to_send(), Some(ToSend::OpenSession(next)));
+        #[cfg(feature = "tokio")]
+        {
+            queue.on_session_denied();
+            queue.push(2, ask(1));
+            assert_eq!(queue.next_to_send(), Some(ToSend::OpenSession(next)));
+        }
     }
 
     #[test]

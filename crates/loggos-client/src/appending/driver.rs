@@ -44,7 +44,6 @@ pub(crate) struct Driver {
     jobs: inbox::Receiver<Job>,
     /// Whether any client handle remains that could submit more appends.
     is_open: bool,
-    config: SessionConfig,
     queue: AppendQueue<Callers>,
     planner: RunPlanner,
     spanning: Spanning,
@@ -99,7 +98,6 @@ impl Driver {
             second,
             jobs,
             is_open: true,
-            config,
             queue: AppendQueue::new(config),
             planner: RunPlanner::default(),
             backlog: VecDeque::new(),
@@ -386,7 +384,7 @@ impl Driver {
                 while self.queue.oldest().is_some() {
                     self.fail_oldest(AppendError::Rejected { code, text: text.clone() });
                 }
-                self.queue = AppendQueue::new(self.config);
+                self.queue.on_session_denied();
                 return None;
             }
             Back::Session(answer) => {

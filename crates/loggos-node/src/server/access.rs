@@ -20,7 +20,7 @@ use ring::digest::{SHA256, digest};
 
 use super::accounts::Principal;
 use super::error::{RequestError, refusal};
-use crate::wire::{ErrorCode, HelloReply, HelloRole, RefuseReason, Request};
+use crate::wire::{ErrorCode, HelloReply, HelloRole, ReadLevel, RefuseReason, Request};
 
 /// The delay before an unknown secret is rejected. It slows down guessing. It also gives a follower
 /// time to learn of a new token, whose holder may connect before the next heartbeat.
@@ -166,6 +166,25 @@ pub(super) fn check_request(
         }
     };
     if is_permitted { Ok(()) } else { Err(denied(token, what)) }
+}
+
+/// How current the tokens must be to deny a request: as current as the state that would serve it.
+pub(super) fn level_of_denial(request: &Request<'_>) -> ReadLevel {
+    match *request {
+        Request::Read { level, .. }
+        | Request::FindLog { level, .. }
+        | Request::ListLogs { level, .. } => level,
+        Request::Append { .. }
+        | Request::OpenSession { .. }
+        | Request::CloseSession { .. }
+        | Request::Trim { .. }
+        | Request::CreateLog { .. }
+        | Request::DeleteLog { .. }
+        | Request::SetRetention { .. }
+        | Request::ChangeKeys { .. } => ReadLevel::Lease,
+        // Subscriptions are local, and the rest need `admin`, which cannot be granted later.
+        _ => ReadLevel::Local,
+    }
 }
 
 /// Overrules the `denial` of an append whose token has lost `append` since it opened its session.

@@ -55,6 +55,10 @@ impl RequestError {
         RequestError::new(ErrorCode::Trimmed, text).with_detail(first.0)
     }
 
+    pub(super) fn code(&self) -> ErrorCode {
+        self.code
+    }
+
     pub(super) fn text(&self) -> &str {
         &self.text
     }

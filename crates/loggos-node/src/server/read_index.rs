@@ -11,7 +11,9 @@ use loggos_protocol::compaction::CompactionRequest;
 use loggos_protocol::kv::QueryRequest;
 use loggos_protocol::tier::TierRequest;
 use loggos_protocol::transaction::TransactionRequest;
+use loggos_state::TokensVersion;
 
+use super::error::RequestError;
 use super::record_read::RecordRead;
 use super::side_effects::HeldRequest;
 use crate::wire::RequestId;
@@ -55,6 +57,8 @@ pub(super) enum AwaitingReadIndex {
     Change { conn: ConnId, request: RequestId, change: MemberChange, if_epoch: Option<Epoch> },
     /// A trim or history compaction whose permission check must be repeated on the newest state.
     Held { conn: ConnId, request: RequestId, held: HeldRequest },
+    /// A refusal that was based on this version of the tokens, and stands if that is the newest.
+    Denial { conn: ConnId, request: RequestId, error: RequestError, tokens: TokensVersion },
 }
 
 impl AwaitingReadIndex {
@@ -63,6 +67,7 @@ impl AwaitingReadIndex {
             AwaitingReadIndex::Read(read, _) => (read.conn, read.request),
             AwaitingReadIndex::Tail { conn, request, .. }
             | AwaitingReadIndex::Change { conn, request, .. }
+            | AwaitingReadIndex::Denial { conn, request, .. }
             | AwaitingReadIndex::Describe { conn, request }
             | AwaitingReadIndex::Guests { conn, request, .. }
             | AwaitingReadIndex::Groups { conn, request }

@@ -18,7 +18,7 @@ use loggos_state::{Command, CommandKind, CommandOutcome, PositionRange};
 
 use super::Server;
 use crate::node::{Reply, RequestHandle};
-use crate::server::access::{admit_in_session, check_log, check_request};
+use crate::server::access::{admit_in_session, check_log, check_request, level_of_denial};
 use crate::server::accounts::Principal;
 use crate::server::append_checks::{
     check_append, check_append_with_header, check_huge_record, check_huge_size,
@@ -91,7 +91,7 @@ impl Server {
             return Ok(());
         }
         if let Err(error) = checked.and_then(|()| self.authorize(caller, &request)) {
-            self.clients.fail(conn, id, error);
+            self.fail_request(io, caller, level_of_denial(&request), error);
             return Ok(());
         }
         match request {
@@ -144,12 +144,12 @@ impl Server {
             }
             Request::Access { asked: [MailRequest::KIND, encoded @ ..], .. } => {
                 if let Err(error) = self.on_mail_request(io, caller, encoded) {
-                    self.clients.fail(conn, id, error);
+                    self.fail_request(io, caller, ReadLevel::Lease, error);
                 }
             }
             Request::Access { asked: [TransactionRequest::KIND, encoded @ ..], .. } => {
                 if let Err(error) = self.on_transaction_request(io, caller, encoded) {
-                    self.clients.fail(conn, id, error);
+                    self.fail_request(io, caller, ReadLevel::Lease, error);
                 }
             }
             Request::Access { asked, .. } => {
@@ -163,7 +163,7 @@ impl Server {
                         level,
                         AwaitingReadIndex::Keys { conn, request, query },
                     ),
-                    Err(error) => self.clients.fail(conn, id, error),
+                    Err(error) => self.fail_request(io, caller, level, error),
                 }
             }
             Request::Init { wait_ms, .. } => {
@@ -201,11 +201,31 @@ impl Server {
             }
             request => {
                 if let Err(error) = self.submit(&*io, caller, &request) {
-                    self.clients.fail(conn, id, error);
+                    self.fail_request(io, caller, level_of_denial(&request), error);
                 }
             }
         }
         Ok(())
+    }
+
+    /// Fails a request. A denial is first confirmed at `level`, because this replica may not have
+    /// applied a grant yet, nor the opening of a session that followed it.
+    #[cold]
+    fn fail_request<I: Io>(
+        &mut self,
+        io: &mut I,
+        caller: Caller,
+        level: ReadLevel,
+        error: RequestError,
+    ) {
+        let (conn, request) = (caller.handle.conn, RequestId(caller.handle.request));
+        if !matches!(error.code(), ErrorCode::Denied | ErrorCode::SessionExpired) {
+            return self.clients.fail(conn, request, error);
+        }
+        self.node.request_upkeep();
+        let tokens = self.node.machine().tokens().version();
+        let denial = AwaitingReadIndex::Denial { conn, request, error, tokens };
+        self.await_read_index(io, level, denial);
     }
 
     /// The checks that apply to every request.
@@ -553,6 +573,15 @@ impl Server {
                     Ok(response) => self.clients.respond(conn, &response),
                     Err(error) => self.clients.fail(conn, request, error),
                 }
+            }
+            AwaitingReadIndex::Denial { error, tokens, .. } => {
+                let is_current = tokens == self.node.machine().tokens().version();
+                let retry = || {
+                    RequestError::new(ErrorCode::Unavailable, "the tokens have just changed")
+                        .with_leader(self.node.leading_node())
+                };
+                let error = if is_current { error } else { retry() };
+                self.clients.fail(conn, request, error);
             }
             AwaitingReadIndex::Held { held, .. } => {
                 let handle = RequestHandle { conn, request: request.0 };
