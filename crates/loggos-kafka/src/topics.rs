@@ -17,7 +17,7 @@ use loggos_client::{Client, ClientError, LogId};
 use loggos_gateway_common::kafka::table::{Row, Rows, Table, random};
 use loggos_gateway_common::kafka::topics::{CATALOG_LOG, live_topics, read_logs};
 pub(crate) use loggos_gateway_common::kafka::topics::{
-    Phase, Topic, log_name, log_prefix, read_all, read_partitions,
+    Phase, Topic, has_shared_prefix, log_name, log_prefix, read_all, read_partitions,
 };
 use loggos_protocol::internal_logs::KAFKA_BROKER_SETTINGS;
 use loggos_protocol::kafka::fields::Codec;
@@ -147,7 +147,7 @@ impl Topics {
             (&settings::CLEANUP_POLICY, "delete"),
         ];
         limits.retain(|(limit, _)| defaults.is_set(limit) && !topic.settings.is_set(limit));
-        if !limits.is_empty() && self.would_adopt_records(&topic).await? {
+        if !limits.is_empty() && self.would_adopt_records(&topic, 0).await? {
             topic
                 .settings
                 .0
@@ -156,9 +156,15 @@ impl Topics {
         Ok(topic)
     }
 
-    pub(crate) async fn would_adopt_records(&self, topic: &Topic) -> Result<bool, ClientError> {
+    /// Whether any log under the topic's name has records, apart from its first `kept` partitions.
+    pub(crate) async fn would_adopt_records(
+        &self,
+        topic: &Topic,
+        kept: i32,
+    ) -> Result<bool, ClientError> {
         let prefix = log_prefix(&topic.name);
-        let logs = read_logs(&self.client, &prefix, topic.partitions as usize).await?;
+        let mut logs = read_logs(&self.client, &prefix, topic.partitions as usize).await?;
+        topic.log_names().take(kept as usize).for_each(|name| _ = logs.remove(&name));
         Ok(logs.values().any(|log| log.name.starts_with(&prefix) && log.first < log.tail))
     }
 

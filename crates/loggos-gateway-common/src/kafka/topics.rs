@@ -36,6 +36,11 @@ pub fn log_prefix(topic: &str) -> String {
     format!("kafka/{topic:.PREFIX_CHARS$}/{digest:032x}/")
 }
 
+/// Whether the logs of longer topics can begin with this topic's [`log_prefix`].
+pub fn has_shared_prefix(topic: &str) -> bool {
+    topic.len() == PREFIX_CHARS
+}
+
 /// Reads all topics, sorted by name, without writing to the cluster. After a restore, the ids in
 /// [`Topic::logs`] may be stale, so look the logs up by name.
 pub async fn read_all(client: &Client) -> Result<Vec<Arc<Topic>>, ClientError> {

@@ -101,7 +101,7 @@ impl<'a> Changes<'a> {
                     return Err(Code::TopicAlreadyExists.because(why));
                 }
             } else {
-                self.check_adoption(topic).await?;
+                self.check_adoption(topic, 0).await?;
                 let topic =
                     self.topics.sparing_adopted_records(topic).await.map_err(admin_failure)?;
                 if self.commit(Change::Create, &rows, topic).await? {
@@ -112,12 +112,13 @@ impl<'a> Changes<'a> {
         Err(admin_failure(contended(name)))
     }
 
-    /// A new topic's retention could delete the records of the logs that it adopts, which the mere
-    /// permission to create topics must not allow.
-    async fn check_adoption(self, topic: &Topic) -> Result<(), Failure> {
-        let first = log_name(&topic.name, 0);
-        if self.allows(|caller| caller.allows(Permission::Manage, &first))
-            || !self.topics.would_adopt_records(topic).await.map_err(admin_failure)?
+    /// A topic's retention could delete the records of the logs that it adopts for its partitions
+    /// from `from` on. The mere permission to create topics or partitions must not allow that.
+    async fn check_adoption(self, topic: &Topic, from: i32) -> Result<(), Failure> {
+        let first = log_name(&topic.name, from);
+        if from >= topic.partitions
+            || self.allows(|caller| caller.allows(Permission::Manage, &first))
+            || !self.topics.would_adopt_records(topic, from).await.map_err(admin_failure)?
         {
             return Ok(());
         }
@@ -141,7 +142,9 @@ impl<'a> Changes<'a> {
             let mut topic = Topic::clone(&row.ok_or_else(unknown_topic)?.value);
             topic.phase = Phase::Changing;
             topic.may_clean |= !topic.is_compacted();
+            let partitions = topic.partitions;
             edit(&mut topic)?;
+            self.check_adoption(&topic, partitions).await?;
             if self.commit(change, &rows, topic).await? {
                 return Ok(());
             }

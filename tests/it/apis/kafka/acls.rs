@@ -226,6 +226,11 @@ fn each_acl_grants_one_operation_until_it_is_deleted() {
     let old = client.create_log(&LogConfig::named("kafka/old/0")).unwrap();
     client.of_log(old).append(&["kept"]).unwrap();
     assert_eq!(shop.create_topics(&["old"], 1, &[["retention.ms", "1"]]), [denied]);
+    assert_eq!(admin.create_acls(&[(TOPIC, "out", "User:shop", ALTER)]), [0]);
+    assert_eq!(shop.grow("out", 2, false), 0);
+    let old = client.create_log(&LogConfig::named("kafka/out/2")).unwrap();
+    client.of_log(old).append(&["kept"]).unwrap();
+    assert_eq!(shop.grow("out", 3, false), denied);
     assert_eq!(
         (shop.create_topics(&["other"], 1, &[]), shop.delete_one_topic("other")),
         (vec![0], denied)

@@ -6,7 +6,7 @@ use loggos_protocol::transaction::KAFKA_PREFIX;
 use crate::api::operations::{self, CLUSTER_SCOPE, on_group_with, on_topic_with};
 use crate::error::{Code, Failure};
 use crate::groups::scope_name;
-use crate::topics::log_prefix;
+use crate::topics::{has_shared_prefix, log_prefix};
 use crate::wire::{Decoded, Reader, Writer};
 
 pub(super) const WILDCARD: &str = "*";
@@ -69,6 +69,7 @@ impl Pattern {
         let (root, name) = (root_of(self.resource).unwrap_or_default(), &self.name);
         let logs = match (self.resource, self.kind) {
             (_, PREFIXED) => format!("{root}{name}*"),
+            (TOPIC, _) if has_shared_prefix(name) => return None,
             (TOPIC, _) if name != WILDCARD => log_prefix(name) + "*",
             _ => format!("{root}{name}"),
         };
@@ -230,6 +231,15 @@ mod tests {
             let found = [TOPIC, GROUP].map(|resource| Pattern::of(resource, logs));
             let found = found.each_ref().map(|of| of.as_ref().map(|of| (&*of.name, of.kind)));
             assert_eq!(found, expected, "{logs}");
+        }
+    }
+
+    #[test]
+    fn a_literal_acl_covers_no_other_topic() {
+        let other = log_prefix(&"t".repeat(249));
+        for length in 1..249 {
+            let logs = Pattern::new(TOPIC, &"t".repeat(length), LITERAL).to_logs();
+            assert!(logs.is_none_or(|of| !other.starts_with(of.trim_end_matches('*'))), "{length}");
         }
     }
 
