@@ -1,9 +1,10 @@
 //! The authenticated client of a connection. Unlike HTTP, Kafka does not authenticate each request.
 
 use std::net::IpAddr;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 
 use loggos_client::{Action, Client, ClientError, ErrorCode, LogId, Permission};
+use loggos_protocol::transaction::Transactor;
 
 use crate::accounts::Account;
 use crate::announced_offsets::AnnouncedOffsets;
@@ -23,6 +24,8 @@ pub(crate) struct Caller {
     /// Lets all lookups of the current request share one read of the topic catalog.
     pub(crate) refresh: SharedRefresh,
     pub(crate) last_join: LastJoin,
+    /// The last producer whose commit has found no open transaction.
+    pub(crate) early_committer: Mutex<Option<Transactor>>,
     pub(crate) announced_offsets: AnnouncedOffsets,
     pub(crate) host: IpAddr,
     /// The index of the listener that the client has connected to.

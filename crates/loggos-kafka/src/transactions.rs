@@ -3,6 +3,8 @@
 //! The nodes hold all state, so any broker can act as the coordinator of any id. A connection only
 //! remembers what its own requests have joined.
 
+use std::sync::PoisonError;
+
 use loggos_client::{Client, ClientError, ErrorCode, GroupId};
 use loggos_protocol::transaction::{
     self, Ending, GroupSet, ID_BYTES_MAX, KAFKA_PREFIX, Standing, TransactionChange,
@@ -85,9 +87,20 @@ impl<'a> TransactionalId<'a> {
     }
 
     /// Ends the transaction in the newer protocol, and returns the next epoch.
+    ///
+    /// On a busy host, Java's client can send a commit ahead of the transaction's first batch. It
+    /// would treat `INVALID_TXN_STATE` as fatal, whereas a retry waits for the batches. So a commit
+    /// without an open transaction fails for good only the second time.
     pub(crate) async fn end(&self, user: Transactor, commits: bool) -> Result<Transactor, Code> {
         let end = TransactionChange::End(self.name.clone(), user, Ending { commits, number: None });
-        Ok(self.change(end).await?.transactor)
+        let ended = self.try_change(end).await?;
+        if ended == Err(TransactionRejection::NotOpen) {
+            let early = self.caller.early_committer.lock();
+            if early.unwrap_or_else(PoisonError::into_inner).replace(user) != Some(user) {
+                return Err(Code::CoordinatorLoadInProgress);
+            }
+        }
+        Ok(ended.map_err(code_of_refusal)?.transactor)
     }
 
     /// Ends the transaction in the older protocol, whose request does not say which one it means.

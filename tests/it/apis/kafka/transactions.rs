@@ -251,6 +251,16 @@ fn committed_consumers_get_only_committed_records() {
 }
 
 #[test]
+fn a_commit_that_overtakes_its_first_batch_may_be_retried_once() {
+    let (_cluster, broker) = start();
+    let mut producer = Producer::start(&broker, true);
+    assert_eq!(producer.try_end(true), Err(Code::CoordinatorLoadInProgress.into()));
+    assert_eq!((producer.send(0), producer.end(true)), (Ok(0), Ok(())));
+    assert_eq!(committed_up_to(&mut Kafka::connect(&broker), 0, 1), [0]);
+    assert_eq!(producer.end(true), Err(Code::InvalidTxnState.into()));
+}
+
+#[test]
 fn offsets_take_effect_with_their_transaction_even_across_a_restart() {
     for is_new in [false, true] {
         let (mut cluster, broker) = start();

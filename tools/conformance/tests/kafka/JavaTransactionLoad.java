@@ -49,8 +49,7 @@ public class JavaTransactionLoad {
                             producer.send(new ProducerRecord<>(args[1], partition, null, value), noteFailure);
                         }
                     } while (System.nanoTime() < due);
-                    // The client's sender checks for unsent batches before it takes the lock on its requests, so an
-                    // EndTxn can overtake them. In the newer protocol, that commit fails with INVALID_TXN_STATE.
+                    // Without this, a commit may overtake the batches and have to be retried after a pause.
                     producer.flush();
                     if (commitNs >= 0) producer.commitTransaction();
                 }
