@@ -103,6 +103,11 @@ impl Participant {
         self.open.values()
     }
 
+    /// Whether this producer's open transaction has appended anything.
+    pub fn has_undecided_records(&self, producer: u64) -> bool {
+        self.open.get(&producer).is_some_and(|open| !open.written.is_empty())
+    }
+
     /// The first record and the producer id of each open transaction in a log, in log order.
     pub fn open_in(&self, log: LogId) -> impl Iterator<Item = (Position, u64)> {
         let all = (log, Position(0), 0)..=(log, Position(u64::MAX), u64::MAX);

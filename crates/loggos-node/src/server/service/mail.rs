@@ -11,7 +11,9 @@ use loggos_base::{Action, GroupId, Instant, LogId, TokenId};
 use loggos_io::{ConnId, Io};
 use loggos_protocol::Rule;
 use loggos_protocol::kv::Encoded;
-use loggos_protocol::mail::{MailChange, MailCommand, MailRequest, Message, Postmark};
+use loggos_protocol::mail::{
+    MailChange, MailCommand, MailRequest, Message, MessageBatch, Postmark,
+};
 use loggos_protocol::placement::{FEATURE_LEVEL, GroupPlacement, GroupStage, PlacementReply};
 use loggos_protocol::transaction::{
     GroupSet, Standing, TransactionMessage, TransactionReply, Transactor,
@@ -232,14 +234,7 @@ impl Server {
         let request = (caller.now, caller.handle);
         match (self.submit_mail(request, TokenId::NONE, change.clone()), change) {
             (Err(Rejection::DiskFull), MailChange::Receive(mut parcel, _)) => {
-                // A transaction begins here only if a later message must get past it. Until then
-                // its client waits, instead of using up the reserve with failed attempts.
-                let begins = |sent: &mut Message| {
-                    matches!(sent, Message::Transaction(TransactionMessage::Begin(_)))
-                };
-                let count = parcel.messages.len();
-                while parcel.messages.pop_if(begins).is_some() {}
-                if count > 0 && parcel.messages.is_empty() {
+                if !self.may_use_reserve_for_parcel(caller.now, &mut parcel) {
                     return Err(Rejection::DiskFull.into());
                 }
                 self.submit_mail(request, TokenId::NONE, MailChange::Receive(parcel, false))?;
@@ -248,6 +243,31 @@ impl Server {
         }
         self.mailroom.note(caller.handle, proposal);
         Ok(())
+    }
+
+    /// Whether a full disk accepts the parcel, which may be shortened for that.
+    fn may_use_reserve_for_parcel(&mut self, now: Instant, parcel: &mut MessageBatch) -> bool {
+        let mut encoded = Vec::new();
+        parcel.messages.iter().for_each(|message| message.put(&mut encoded));
+        // More urgent messages may wait behind a large parcel.
+        if parcel.messages.is_empty() || encoded.len() > MessageBatch::BYTES_MAX / 2 {
+            return true;
+        }
+        // A transaction begins here only if a later message must get past it. Until then its client
+        // waits, instead of using up the reserve with failed attempts.
+        let begins =
+            |sent: &mut Message| matches!(sent, Message::Transaction(TransactionMessage::Begin(_)));
+        while parcel.messages.pop_if(begins).is_some() {}
+        let participant = self.node.machine().logs().transactions();
+        let is_urgent = |sent: &Message| match sent {
+            Message::Transaction(TransactionMessage::Begin(_)) => false,
+            Message::Transaction(TransactionMessage::End(producer, ..)) => {
+                participant.has_undecided_records(*producer)
+            }
+            _ => true,
+        };
+        parcel.messages.iter().any(is_urgent)
+            || (!parcel.messages.is_empty() && self.mailroom.ration.take_idle_parcel(now))
     }
 
     /// Acts on a receiver's report at once, so that a transaction does not wait for the commit of

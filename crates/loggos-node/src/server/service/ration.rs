@@ -3,7 +3,13 @@
 //! The reserve exists for the trims that free the disk. Clients can repeat pauses and endings at
 //! will, and each takes a block of it. So these commands get a *ration*, which is renewed once the
 //! disk has room again. After that, the leader ends the open transactions in bulk.
+//!
+//! A home that has room keeps sending mail about transactions that cannot append here. Such parcels
+//! are *idle*, and are accepted ever more rarely, so that many of them share one block.
 
+use std::time::Duration;
+
+use loggos_base::Instant;
 use loggos_protocol::transaction::TransactionChange;
 
 /// The reserve is one segment. A command takes about a block, and so does the acknowledgement of
@@ -13,13 +19,21 @@ const SEGMENT_BYTES_PER_COMMAND: u64 = 32 * 1024;
 /// The ration of very small segments.
 const COMMANDS_MIN: u64 = 8;
 
-/// The number of rationed commands since the disk last had room.
+/// The pause between idle parcels doubles within these limits.
+const IDLE_PAUSE_MIN: Duration = Duration::from_millis(100);
+const IDLE_PAUSE_MAX: Duration = Duration::from_secs(600);
+
+/// What has been used since the disk last had room.
 #[derive(Debug, Default)]
-pub(super) struct Ration(u64);
+pub(super) struct Ration {
+    commands: u64,
+    idle_pause: Duration,
+    next_idle_parcel_at: Instant,
+}
 
 impl Ration {
     pub(super) fn renew(&mut self) {
-        self.0 = 0;
+        *self = Ration::default();
     }
 
     /// Whether `change` may use the reserve. Backups get only half of the ration, so that they
@@ -28,14 +42,41 @@ impl Ration {
         let commands = (segment_bytes / SEGMENT_BYTES_PER_COMMAND).max(COMMANDS_MIN);
         match change {
             TransactionChange::Claim(..) | TransactionChange::Join(..) => false,
-            TransactionChange::Pause(_) | TransactionChange::Resume(_) => self.0 < commands / 2,
-            TransactionChange::End(..) | TransactionChange::Expire => self.0 < commands,
+            TransactionChange::Pause(_) | TransactionChange::Resume(_) => {
+                self.commands < commands / 2
+            }
+            TransactionChange::End(..) | TransactionChange::Expire => self.commands < commands,
             // Only the leader and administrators make these changes.
             TransactionChange::Abort(_) | TransactionChange::AbortMany => true,
         }
     }
 
     pub(super) fn charge(&mut self) {
-        self.0 += 1;
+        self.commands += 1;
+    }
+
+    /// Whether an idle parcel may use the reserve now. If so, the next one has to wait.
+    pub(super) fn take_idle_parcel(&mut self, now: Instant) -> bool {
+        let is_due = self.next_idle_parcel_at <= now;
+        if is_due {
+            self.idle_pause = (self.idle_pause * 2).clamp(IDLE_PAUSE_MIN, IDLE_PAUSE_MAX);
+            self.next_idle_parcel_at = now + self.idle_pause;
+        }
+        is_due
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn idle_parcels_take_few_blocks_in_a_day_and_pass_again_once_there_is_room() {
+        let mut ration = Ration::default();
+        let at = |second| Instant::default() + Duration::from_secs(second);
+        let taken = (0..86_400).filter(|second| ration.take_idle_parcel(at(*second))).count();
+        assert!((144..160).contains(&taken), "{taken}");
+        ration.renew();
+        assert!(ration.take_idle_parcel(at(86_400)));
     }
 }
