@@ -45,7 +45,7 @@ pub(crate) const FORMAT_WITH_BATCHES: u32 = 5;
 /// A point with compacted logs.
 pub(crate) const FORMAT_WITH_GAPS: u32 = 6;
 /// A point with aborted or undecided records, or with access tokens that have rules or verifiers.
-pub(crate) const FORMAT_WITH_TRANSACTIONS: u32 = 7;
+pub(crate) const FORMAT_WITH_TRANSACTIONS_OR_RULES: u32 = 7;
 
 /// The manifest of one backup: the cluster's state and the objects written.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -216,7 +216,7 @@ pub fn load_points(store: &Store, last: Option<usize>) -> Result<Vec<Point>, Bac
             }
             break;
         };
-        if point.format > FORMAT_WITH_TRANSACTIONS {
+        if point.format > FORMAT_WITH_TRANSACTIONS_OR_RULES {
             return Err(BackupError::NewerVersion(name));
         }
         if point.number != number

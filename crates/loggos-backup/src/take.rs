@@ -19,8 +19,8 @@ use super::keys::{list_spaces, save_space};
 use super::object::{OBJECT_BYTES, Object};
 use super::point::{
     FORMAT_OF_LOGS, FORMAT_WITH_BATCHES, FORMAT_WITH_GAPS, FORMAT_WITH_KEYS,
-    FORMAT_WITH_LARGE_VALUES, FORMAT_WITH_TIERED, FORMAT_WITH_TRANSACTIONS, LeftOut, Point,
-    load_points,
+    FORMAT_WITH_LARGE_VALUES, FORMAT_WITH_TIERED, FORMAT_WITH_TRANSACTIONS_OR_RULES, LeftOut,
+    Point, load_points,
 };
 use super::runs::Run;
 use super::store::Store;
@@ -153,7 +153,7 @@ pub fn take_point(
     let has_batches = point.format == FORMAT_WITH_BATCHES
         || (!point.tiered.is_empty() && status.feature_level >= HUGE_FEATURE_LEVEL);
     if point.transactions.affect_records() {
-        point.format = FORMAT_WITH_TRANSACTIONS;
+        point.format = FORMAT_WITH_TRANSACTIONS_OR_RULES;
     } else if !point.compacted.is_empty() {
         point.format = FORMAT_WITH_GAPS;
     } else if has_batches
@@ -176,7 +176,7 @@ pub fn take_point(
     });
     point.access_tokens = tokens.unwrap_or_default();
     if tokens::feature_level(&point.access_tokens) >= loggos_protocol::Rule::FEATURE_LEVEL {
-        point.format = FORMAT_WITH_TRANSACTIONS;
+        point.format = FORMAT_WITH_TRANSACTIONS_OR_RULES;
     }
     point.ended_ms = point.ended_ms.max(now_ms());
     point.write(store)?;

@@ -169,8 +169,7 @@ impl Accounts {
         &self,
         name: &str,
     ) -> Result<Option<(Secret, Verifiers)>, ClientError> {
-        let named = Token { name: name.to_owned(), ..Token::default() };
-        if named.validate().is_err() {
+        if Token::check_name(name).is_err() {
             return Ok(None);
         }
         let record = self.lookups.record_of(&self.client, name).await?;

@@ -335,12 +335,8 @@ impl Token {
         let (rules, size) = (self.rules().count(), self.encode().len());
         // The limits without rules hold for the rest, so withdrawing a rule keeps a token valid.
         let rule_bytes: usize = self.rules().map(|rule| 2 + rule.to_string().len()).sum();
-        let name = &self.name;
-        if !(1..=Token::NAME_BYTES_MAX).contains(&name.len()) || name.contains(char::is_control) {
-            Err("a token's name must have 1 to 96 bytes and no control characters")
-        } else if name == Token::ROOT_NAME {
-            Err("the name `root` belongs to the root token")
-        } else if !self.actions.is_sorted_by(|a, b| a < b) {
+        Token::check_name(&self.name)?;
+        if !self.actions.is_sorted_by(|a, b| a < b) {
             Err("a token's actions must be in order, without duplicates")
         } else if (self.logs.len() - rules).max(self.basins.len()) > Token::PATTERNS_MAX {
             Err("a token may have at most 32 log patterns and 32 basin patterns")
@@ -352,6 +348,18 @@ impl Token {
             Err("a token must not exceed 2048 bytes")
         } else if self.logs.len() > Token::ENTRIES_MAX || size > Token::EXTENDED_BYTES_MAX {
             Err(Token::TOO_LARGE)
+        } else {
+            Ok(())
+        }
+    }
+
+    /// Checks that a token can be created with this name.
+    #[doc(hidden)]
+    pub fn check_name(name: &str) -> Result<(), &'static str> {
+        if !(1..=Token::NAME_BYTES_MAX).contains(&name.len()) || name.contains(char::is_control) {
+            Err("a token's name must have 1 to 96 bytes and no control characters")
+        } else if name == Token::ROOT_NAME {
+            Err("the name `root` belongs to the root token")
         } else {
             Ok(())
         }

@@ -94,8 +94,7 @@ pub struct TokenEdit {
 
 impl TokenEdit {
     pub fn validate(&self) -> Result<(), &'static str> {
-        let token = Token { name: self.name.clone(), ..Token::default() };
-        token.validate()?;
+        Token::check_name(&self.name)?;
         self.entries.iter().try_for_each(|entry| check_entry(entry))?;
         let size: usize = self.entries.iter().map(|entry| entry.len() + 2).sum();
         (size <= Token::EXTENDED_BYTES_MAX).then_some(()).ok_or(Token::TOO_LARGE)
