@@ -800,14 +800,14 @@ impl Client {
         deadline: Instant,
     ) -> Boxed<'a, Result<(Reply, String), Failure>> {
         Box::pin(async move {
-            let (mut doubt, mut store_error) = (None, None);
+            let (mut doubt, mut obstacle) = (None, None);
             let outcome =
-                self.try_until_answered(operation, deadline, &mut doubt, &mut store_error).await;
+                self.try_until_answered(operation, deadline, &mut doubt, &mut obstacle).await;
             match (outcome, doubt) {
-                // Prefer an earlier object store error to the timeout: the node that timed out
-                // was probably waiting for the same store.
+                // Prefer an earlier obstacle to the timeout: the node that timed out was probably
+                // waiting for the same object store or transaction.
                 (Err(failure @ Failure::NoEffect(ClientError::Unavailable { .. })), None) => {
-                    store_error.ok_or(failure)
+                    obstacle.ok_or(failure)
                 }
                 // The last attempt had no effect, but an earlier one may have had one.
                 (Err(Failure::NoEffect(_)), Some(why)) => Err(Failure::Unknown(why)),
@@ -830,13 +830,13 @@ impl Client {
     }
 
     /// The retry loop of [`Client::perform`]. Sets `doubt` to the reason that an attempt's outcome
-    /// is unknown, and `store_error` to the last object store error that was retried.
+    /// is unknown, and `obstacle` to the last retried error that was not the node's fault.
     async fn try_until_answered(
         &self,
         operation: &Operation,
         deadline: Instant,
         doubt: &mut Option<String>,
-        store_error: &mut Option<(Reply, String)>,
+        obstacle: &mut Option<(Reply, String)>,
     ) -> Result<(Reply, String), Failure> {
         let link = self.link();
         let mut backoff = Backoff::new(self.inner.seed());
@@ -866,8 +866,10 @@ impl Client {
                     if timeout_at(deadline, sleep(pause)).await.is_err() {
                         return Ok((failed, session.target.clone()));
                     }
-                    if failed.is_store_error() {
-                        *store_error = Some((failed, session.target.clone()));
+                    let is_held_up =
+                        code == ErrorCode::Overloaded && matches!(operation, Operation::Read(_));
+                    if failed.is_store_error() || is_held_up {
+                        *obstacle = Some((failed, session.target.clone()));
                     }
                 }
                 Ok(answer) => return Ok((answer, session.target.clone())),

@@ -24,7 +24,7 @@ use loggos_protocol::transaction::{
     Claim, Ending, GroupSet, ProducerHeader, Stage, TIMEOUT_MS_MAX, TransactionChange,
     TransactionRejection, Transactor,
 };
-use loggos_protocol::{ErrorCode, GROUPS_MAX, GroupId, LogId};
+use loggos_protocol::{ErrorCode, GROUPS_MAX, GroupId, LogId, ReadLevel};
 
 use crate::client::block_of;
 use crate::idle_ids::ClaimedId;
@@ -115,7 +115,8 @@ impl Transaction {
     /// Like [`Transaction::append`], but the whole transaction aborts unless the conditions hold.
     ///
     /// They are checked when the append is applied, not at the commit. `if_tail` counts undecided
-    /// and aborted records too, and a raised fence stays raised even if the transaction aborts.
+    /// and aborted records too, and a raised fence stays raised even if the transaction aborts. If
+    /// a log is already past its `if_tail` when the transaction starts, nothing is appended.
     pub fn append_if<R: AsRecord>(
         mut self,
         log: LogId,
@@ -150,6 +151,7 @@ impl Transaction {
         // If all logs are in the home, no message has to travel between groups.
         let home = self.client.of_group(first.log.group());
         home.enable_transactions().await?;
+        self.check_tails().await?;
         let id = begin(&home, self.parts.iter().map(|part| part.log.group()).collect()).await?;
         let appended = self.append_all(id.user, blocks).await;
         let ending = Ending { commits: appended.is_ok(), number: None };
@@ -168,6 +170,28 @@ impl Transaction {
             Err(error) => error.to_string(),
         };
         Err(TransactionError::OutcomeUnknown { id: id.name, why })
+    }
+
+    /// Fails if a log is already past its `if_tail`. Otherwise the other appends would leave
+    /// aborted records, and their conditions would fail in the caller's next attempt.
+    async fn check_tails(&self) -> Result<(), TransactionError> {
+        if self.parts.len() == 1 {
+            return Ok(());
+        }
+        let lookups = self.parts.iter().enumerate().filter_map(|(index, part)| {
+            let (expected, log) = (part.options.if_tail?, self.client.of_log(part.log));
+            Some((index, expected, tokio::spawn(async move { log.tail(ReadLevel::Lease).await })))
+        });
+        for (index, expected, lookup) in Vec::from_iter(lookups) {
+            // The append itself reports any other problem.
+            if let Ok(Ok(tail)) = lookup.await
+                && tail > expected
+            {
+                let source = AppendError::TailMoved { tail };
+                return Err(TransactionError::Append { index, source });
+            }
+        }
+        Ok(())
     }
 
     async fn append_all(

@@ -48,11 +48,11 @@ pub(crate) fn run(args: &TransactionsArgs) -> Result<(), CliError> {
 /// Describes a transaction in one line. Its id is quoted, because clients choose it.
 pub(crate) fn describe(open: &OpenTransaction) -> String {
     let age = Duration::from_millis(open.age_ms).as_secs_f64();
-    let mut text = format!("{:?}, open for {age:.1} s, waits for group {}", open.id, open.home);
+    let mut text = format!("{:?} of group {}, open for {age:.1} s", open.id, open.home);
     let logs =
         open.logs.iter().take(LOGS_NAMED_MAX).map(|(log, first)| format!("{log} at {first}"));
     if !open.logs.is_empty() {
-        text += &format!(" and holds up {}", Vec::from_iter(logs).join(", "));
+        text += &format!(", holds up {}", Vec::from_iter(logs).join(", "));
     }
     if let more @ 1.. = open.logs.len().saturating_sub(LOGS_NAMED_MAX) {
         text += &format!(" and {more} more");

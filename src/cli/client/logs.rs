@@ -1,5 +1,7 @@
 //! `loggos log` and `loggos trim`: the logs of a cluster.
 
+use std::time::Duration;
+
 use loggos_base::{FenceToken, LogId, Position};
 use loggos_client::blocking::Client;
 use loggos_client::{
@@ -260,7 +262,9 @@ impl Ages {
     fn of(client: &Client, log: &LogStatus) -> Result<Ages, CliError> {
         let client = client.of_log(LogId(log.log));
         let arrived = |position| {
-            let options = ReadOptions { records_max: 1, ..ReadOptions::default() };
+            // With a wait, a read behind an open transaction is empty instead of failing.
+            let wait = Duration::from_millis(1);
+            let options = ReadOptions { records_max: 1, wait, ..ReadOptions::default() };
             match client.read(Position(position), options) {
                 Ok(batch) => Ok(batch.iter().next().map(|record| record.timestamp_ms)),
                 // The record was trimmed after the status was read.

@@ -91,10 +91,13 @@ fn readers_wait_for_an_open_transaction_and_status_shows_it() {
 
     let local = ReadOptions { level: ReadLevel::Local, ..ReadOptions::default() };
     assert!(log.read(Position(0), local).unwrap().is_empty());
-    let options = ClientOptions { operation_timeout: Duration::from_secs(2), ..patient_options() };
+    let options = ClientOptions { operation_timeout: Duration::from_secs(4), ..patient_options() };
     let impatient = Client::connect(cluster.addresses(), options).unwrap().of_log(logs[1]);
     let blocked = impatient.read(Position(1), ReadOptions::default());
-    assert!(blocked.is_err(), "a linearizable read must not report the end: {blocked:?}");
+    let error = blocked.expect_err("a linearizable read must not report the end").to_string();
+    assert!(error.contains("behind an open transaction"), "{error}");
+    let name = &client.list_logs(ReadLevel::ReadIndex).unwrap().pop().unwrap().name;
+    cluster.command(&format!("log show {name}")).unwrap();
     let status = cluster.command("status").unwrap();
     assert!(status.contains(&format!("oldest transaction: {ID:?}")), "{status}");
     let listed = cluster.command("transactions").unwrap();
@@ -372,7 +375,14 @@ fn the_json_api_appends_to_several_logs_or_to_none() {
     let positions = json!([{"first": 2, "count": 2}, {"first": 0, "count": 1}]);
     assert_eq!(commit("b", 0).ok(), json!({"appends": positions}));
     assert_eq!(logs.map(|log| read(&client, log)), [vec!["one", "two"], vec!["three"]]);
+    // A stale condition leaves the other log's tail where it was.
+    assert_eq!(commit("b", 0).status, 412);
+    assert_eq!(client.of_log(logs[0]).tail(ReadLevel::ReadIndex), Ok(Position(4)));
     assert_eq!(get(address, "/api/v1/transactions").ok(), json!({"transactions": []}));
     let outcome = send(address, "POST /api/v1/transactions/outcome?id=native/0/1", &json!({}));
     assert_eq!(outcome.ok(), json!({"committed": null}));
+
+    leave_open_at(&client, GroupId(0), &logs, Duration::from_secs(3600));
+    let waited = get(address, "/api/v1/logs/b/records?from=1&wait_ms=20").ok();
+    assert_eq!((&waited["records"], &waited["next"]), (&json!([]), &json!(1)));
 }

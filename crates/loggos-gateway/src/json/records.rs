@@ -374,7 +374,8 @@ pub(crate) async fn read(
         level: query.level.into(),
         records_max: query.limit.unwrap_or(READ_RECORDS_DEFAULT).clamp(1, RECORDS_MAX),
         bytes_max: READ_BYTES_MAX,
-        wait: Duration::ZERO,
+        // Only a read that waits may be empty when it starts behind an open transaction.
+        wait: Duration::from_millis(query.wait_ms.min(1)),
     };
     let until = Instant::now() + Duration::from_millis(query.wait_ms).min(READ_WAIT_MAX);
     let from = match (query.from, query.since_ms) {
@@ -429,7 +430,8 @@ enum Start {
     Oldest,
 }
 
-/// Reads records, waiting for the first one until the deadline `until` or shutdown.
+/// Reads records, waiting for the first one until the deadline `until` or shutdown, but at least
+/// for `options.wait`.
 async fn read_until(
     app: &App,
     log: Client,
@@ -450,9 +452,10 @@ async fn read_until(
             until.saturating_duration_since(Instant::now())
         };
         let mut stop = app.stop.clone();
+        let options = ReadOptions { wait: wait.max(options.wait), ..options };
         let read = tokio::select! {
             // Reads that waited for the tier's store would take the permits that appends need.
-            read = log.try_read(next, ReadOptions { wait, ..options }) => read,
+            read = log.try_read(next, options) => read,
             // On shutdown, read once more without waiting and return the available records.
             () = stopped(&mut stop), if !wait.is_zero() => continue,
         };

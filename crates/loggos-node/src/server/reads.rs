@@ -433,8 +433,11 @@ impl ReadService {
         let now = at.io.now();
         while let Some(read) = self.long_polls.take_expired(now) {
             if read.must_not_be_empty {
-                let text =
-                    format!("the record at position {} is behind an open transaction", read.from);
+                let text = format!(
+                    "the record at position {} is behind an open transaction, which `loggos \
+                     transactions` shows",
+                    read.from
+                );
                 self.fail(at, &read, RequestError::new(ErrorCode::Overloaded, text));
             } else {
                 self.reply(at, read);
