@@ -24,9 +24,16 @@ pub(super) type Verdict = watch::Sender<bool>;
 /// suffices, because a client that reconnects resends its oldest unacknowledged batch first.
 #[derive(Debug, Default)]
 pub(crate) struct FirstBatches {
-    /// The sequence and verdict of each first batch, or `None` once later batches may proceed. The
-    /// key is a hash of the partition and the producer, because a topic's name may be long.
-    entries: HashMap<u64, Option<(u32, watch::Receiver<bool>)>>,
+    /// The key is a hash of the partition and the producer, because a topic's name may be long.
+    entries: HashMap<u64, Entry>,
+}
+
+/// Only a producer's newest epoch is tracked, since each of its transactions may have its own.
+#[derive(Debug)]
+struct Entry {
+    epoch: u16,
+    /// The sequence and verdict of the first batch, or `None` once later batches may proceed.
+    first: Option<(u32, watch::Receiver<bool>)>,
 }
 
 impl FirstBatches {
@@ -37,17 +44,19 @@ impl FirstBatches {
         partition: (&str, i32),
         batch: ProducerBatch,
     ) -> Result<Option<Verdict>, Failure> {
-        let key = self.entries.hasher().hash_one((partition, batch.producer, batch.epoch));
+        let key = self.entries.hasher().hash_one((partition, batch.producer));
         if self.entries.len() >= ENTRIES_MAX {
-            self.entries.retain(|_, first| first.as_ref().is_some_and(|first| !*first.1.borrow()));
+            self.entries
+                .retain(|_, entry| entry.first.as_ref().is_some_and(|first| !*first.1.borrow()));
             if self.entries.len() >= ENTRIES_MAX / 2 {
                 return Err(Code::InvalidRequest.because("too many of its batches are unconfirmed"));
             }
         }
-        if let Some(entry) = self.entries.get_mut(&key) {
-            let Some((sequence, verdict)) = entry else { return Ok(None) };
+        if let Some(entry) = self.entries.get_mut(&key).filter(|entry| entry.epoch >= batch.epoch) {
+            let first = entry.first.as_mut().filter(|_| entry.epoch == batch.epoch);
+            let Some((sequence, verdict)) = first else { return Ok(None) };
             if verdict.wait_for(|may_pass| *may_pass).await.is_ok() {
-                *entry = None;
+                entry.first = None;
                 return Ok(None);
             }
             if batch.first_sequence != *sequence && batch.first_sequence != 0 {
@@ -56,7 +65,8 @@ impl FirstBatches {
             }
         }
         let (verdict, receiver) = watch::channel(false);
-        self.entries.insert(key, Some((batch.first_sequence, receiver)));
+        let first = Some((batch.first_sequence, receiver));
+        self.entries.insert(key, Entry { epoch: batch.epoch, first });
         Ok(Some(verdict))
     }
 }
@@ -66,6 +76,17 @@ mod tests {
     use futures_util::FutureExt;
 
     use super::*;
+
+    #[tokio::test]
+    async fn a_producer_takes_one_entry_however_many_epochs_it_has() {
+        let mut firsts = FirstBatches::default();
+        for epoch in 0..100 {
+            let batch = ProducerBatch { producer: 1, epoch, first_sequence: 0 };
+            let verdict = firsts.admit(("t", 0), batch).await.unwrap();
+            verdict.expect("each epoch has a first batch").send_replace(true);
+        }
+        assert_eq!(firsts.entries.len(), 1);
+    }
 
     #[test]
     fn no_batch_overtakes_a_first_one() {

@@ -196,6 +196,7 @@ def flood_beside_bystander(args, cluster, teams, bystander):
         finally:
             stop.set()
     report("peak", "VmHWM")
+    assert max(memory_mb(cluster, "VmHWM").values()) <= args.memory_mb, "a node has taken too much memory"
     print(f"  {'aborts per second':32}{args.aborts / seconds:8,.0f}")
     return standing.result()
 
@@ -261,6 +262,7 @@ def main():
     add("--aborters", type=positive, default=512, help="producers that abort them (default: 512)")
     add("--interleave", action="store_true",
         help="commit a transaction beside each aborted one, so that fewer ranges of aborted records can merge")
+    add("--memory-mb", type=positive, default=400, help="fail if the aborts take a node beyond this (default: 400)")
     add("--stall-seconds", type=float, default=5, help="fail if the bystander waits this long (default: 5)")
     add("--warmup", type=int, default=3, help="seconds before each run (default: 3)")
     add("--seconds", type=int, default=5, help="of each run (default: 5)")
