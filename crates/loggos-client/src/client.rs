@@ -815,11 +815,14 @@ impl Client {
                     if may_retry(operation, code)
                         || matches!(
                             code,
-                            ErrorCode::Unauthenticated | ErrorCode::DiskFull | ErrorCode::Fenced
+                            ErrorCode::Unauthenticated
+                                | ErrorCode::Denied
+                                | ErrorCode::DiskFull
+                                | ErrorCode::Fenced
                         )
                         || matches!(
                             (code, operation),
-                            (ErrorCode::LimitReached, Operation::Keys(..))
+                            (ErrorCode::LimitReached | ErrorCode::TooLarge, Operation::Keys(..))
                         ) =>
                 {
                     Err(Failure::Unknown(why))
@@ -866,8 +869,9 @@ impl Client {
                     if timeout_at(deadline, sleep(pause)).await.is_err() {
                         return Ok((failed, session.target.clone()));
                     }
-                    let is_held_up =
-                        code == ErrorCode::Overloaded && matches!(operation, Operation::Read(_));
+                    let is_held_up = code == ErrorCode::Overloaded
+                        && matches!(operation, Operation::Read(_))
+                        && deadline < Instant::now() + LAST_ATTEMPT_MAX;
                     if failed.is_store_error() || is_held_up {
                         *obstacle = Some((failed, session.target.clone()));
                     }
@@ -901,6 +905,10 @@ impl Client {
         }
     }
 }
+
+/// If a node has asked for a retry this shortly before a read's deadline, its reason explains the
+/// failure better than the timeout of the last attempt does.
+const LAST_ATTEMPT_MAX: Duration = Duration::from_secs(2);
 
 /// Turns a failed call, and a reply that reports an error, into a [`ClientError`].
 fn reply_of(outcome: Result<(Reply, String), Failure>) -> Result<(Reply, String), ClientError> {

@@ -115,8 +115,9 @@ impl Transaction {
     /// Like [`Transaction::append`], but the whole transaction aborts unless the conditions hold.
     ///
     /// They are checked when the append is applied, not at the commit. `if_tail` counts undecided
-    /// and aborted records too, and a raised fence stays raised even if the transaction aborts. If
-    /// a log is already past its `if_tail` when the transaction starts, nothing is appended.
+    /// and aborted records too, and a raised fence stays raised even if the transaction aborts. In
+    /// a transaction without fences, an `if_tail` that is out of date from the start appends
+    /// nothing to any log.
     pub fn append_if<R: AsRecord>(
         mut self,
         log: LogId,
@@ -175,7 +176,8 @@ impl Transaction {
     /// Fails if a log is already past its `if_tail`. Otherwise the other appends would leave
     /// aborted records, and their conditions would fail in the caller's next attempt.
     async fn check_tails(&self) -> Result<(), TransactionError> {
-        if self.parts.len() == 1 {
+        // A writer that has been fenced must learn that, and not that the tail has moved.
+        if self.parts.len() == 1 || self.parts.iter().any(|part| part.options.fence.is_some()) {
             return Ok(());
         }
         let lookups = self.parts.iter().enumerate().filter_map(|(index, part)| {
