@@ -8,7 +8,7 @@
 
 use std::time::Duration;
 
-use loggos_base::{Action, LogId, Quota, Secret, SessionId, Token};
+use loggos_base::{Action, LogId, Quota, Secret, SessionId, Token, TokenId};
 use loggos_io::Channel;
 use loggos_protocol::compaction::CompactionRequest;
 use loggos_protocol::mail::MailRequest;
@@ -199,11 +199,15 @@ pub(super) fn admit_in_session(
 ) -> Result<(), RequestError> {
     match request {
         Request::Append { conditions, .. } if conditions.session != SessionId::NONE => {
-            let ended = || RequestError::new(ErrorCode::SessionExpired, "the session has ended");
-            machine
-                .has_session(conditions.session, principal.token())
-                .then_some(())
-                .ok_or_else(ended)
+            if machine.has_session(conditions.session, principal.token()) {
+                Ok(())
+            } else if machine.has_session(conditions.session, TokenId::NONE) {
+                // The client may become anonymous again, so its session must not seem to have
+                // ended: older clients would reopen it, and take its results for new ones.
+                Err(RequestError::new(ErrorCode::Unavailable, denial.text().to_owned()))
+            } else {
+                Err(RequestError::new(ErrorCode::SessionExpired, "the session has ended"))
+            }
         }
         _ => Err(denial),
     }
