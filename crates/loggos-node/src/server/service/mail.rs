@@ -249,8 +249,10 @@ impl Server {
     fn may_use_reserve_for_parcel(&mut self, now: Instant, parcel: &mut MessageBatch) -> bool {
         let mut encoded = Vec::new();
         parcel.messages.iter().for_each(|message| message.put(&mut encoded));
-        // More urgent messages may wait behind a large parcel.
-        if parcel.messages.is_empty() || encoded.len() > MessageBatch::BYTES_MAX / 2 {
+        // An urgent message may not have fitted. Those about tokens can take most of a parcel.
+        let forwards_tokens = parcel.from == GroupId(0) && self.postmark().is_added();
+        let complete_bytes_max = MessageBatch::BYTES_MAX / if forwards_tokens { 16 } else { 2 };
+        if parcel.messages.is_empty() || encoded.len() > complete_bytes_max {
             return true;
         }
         // A transaction begins here only if a later message must get past it. Until then its client
@@ -266,8 +268,10 @@ impl Server {
             }
             _ => true,
         };
+        let (ration, segment_bytes) =
+            (&mut self.mailroom.ration, self.node.options().log.segment_bytes);
         parcel.messages.iter().any(is_urgent)
-            || (!parcel.messages.is_empty() && self.mailroom.ration.take_idle_parcel(now))
+            || (!parcel.messages.is_empty() && ration.take_idle_parcel(now, segment_bytes))
     }
 
     /// Acts on a receiver's report at once, so that a transaction does not wait for the commit of

@@ -5,7 +5,8 @@
 //! disk has room again. After that, the leader ends the open transactions in bulk.
 //!
 //! A home that has room keeps sending mail about transactions that cannot append here. Such parcels
-//! are *idle*, and are accepted ever more rarely, so that many of them share one block.
+//! are *idle*. Backups wait for them, so they share the ration of pauses. After that they are
+//! accepted ever more rarely, so that many of them share one block.
 
 use std::time::Duration;
 
@@ -23,6 +24,10 @@ const COMMANDS_MIN: u64 = 8;
 const IDLE_PAUSE_MIN: Duration = Duration::from_millis(100);
 const IDLE_PAUSE_MAX: Duration = Duration::from_secs(600);
 
+fn commands_max(segment_bytes: u64) -> u64 {
+    (segment_bytes / SEGMENT_BYTES_PER_COMMAND).max(COMMANDS_MIN)
+}
+
 /// What has been used since the disk last had room.
 #[derive(Debug, Default)]
 pub(super) struct Ration {
@@ -39,7 +44,7 @@ impl Ration {
     /// Whether `change` may use the reserve. Backups get only half of the ration, so that they
     /// cannot keep transactions from committing.
     pub(super) fn covers(&self, change: &TransactionChange, segment_bytes: u64) -> bool {
-        let commands = (segment_bytes / SEGMENT_BYTES_PER_COMMAND).max(COMMANDS_MIN);
+        let commands = commands_max(segment_bytes);
         match change {
             TransactionChange::Claim(..) | TransactionChange::Join(..) => false,
             TransactionChange::Pause(_) | TransactionChange::Resume(_) => {
@@ -55,8 +60,12 @@ impl Ration {
         self.commands += 1;
     }
 
-    /// Whether an idle parcel may use the reserve now. If so, the next one has to wait.
-    pub(super) fn take_idle_parcel(&mut self, now: Instant) -> bool {
+    /// Whether an idle parcel may use the reserve now. If so, it is counted.
+    pub(super) fn take_idle_parcel(&mut self, now: Instant, segment_bytes: u64) -> bool {
+        if self.commands < commands_max(segment_bytes) / 2 {
+            self.charge();
+            return true;
+        }
         let is_due = self.next_idle_parcel_at <= now;
         if is_due {
             self.idle_pause = (self.idle_pause * 2).clamp(IDLE_PAUSE_MIN, IDLE_PAUSE_MAX);
@@ -74,9 +83,11 @@ mod tests {
     fn idle_parcels_take_few_blocks_in_a_day_and_pass_again_once_there_is_room() {
         let mut ration = Ration::default();
         let at = |second| Instant::default() + Duration::from_secs(second);
-        let taken = (0..86_400).filter(|second| ration.take_idle_parcel(at(*second))).count();
+        let take = |ration: &mut Ration, second| ration.take_idle_parcel(at(second), 64 << 20);
+        assert!((0..1024).all(|_| take(&mut ration, 0)));
+        let taken = (0..86_400).filter(|second| take(&mut ration, *second)).count();
         assert!((144..160).contains(&taken), "{taken}");
         ration.renew();
-        assert!(ration.take_idle_parcel(at(86_400)));
+        assert!(take(&mut ration, 86_400));
     }
 }
