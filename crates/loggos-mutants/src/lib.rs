@@ -404,6 +404,8 @@ mutants! {
     KeysReadStale = 11 "keys-read-stale",
     /// A producer's repeated batch is appended again.
     ProducerBatchRepeated = 12 "producer-batch-repeated",
+    /// A producer's repeated batch is answered with position 0.
+    DefaultOffsetReturned = 12 "default-offset-returned",
     /// A producer's batch is appended despite a sequence gap.
     ProducerGapAccepted = 12 "producer-gap-accepted",
     /// A repetition that is older than five batches is reported as a gap.
@@ -549,6 +551,14 @@ mutants! {
     AbortedRecordReplaces = 17 "aborted-record-replaces",
     /// A snapshot of the consumer groups trims the records of pending offsets.
     PendingOffsetsTrimmed = 17 "pending-offsets-trimmed",
+    /// The end of a transaction does not wake the readers that wait behind it.
+    StaleStablePosition = 17 "stale-stable-position",
+    /// A Kafka fetch that finds only aborted records returns nothing, and so never gets past them.
+    BareGapFetched = 17 "bare-gap-fetched",
+    /// A producer that was evicted during its transaction counts as new, and may repeat a batch.
+    OpenProducerEvicted = 17 "open-producer-evicted",
+    /// A backup is told that its pause has held, although a transaction has committed.
+    BackupIgnoresLease = 17 "backup-ignores-lease",
 }
 
 impl Mutant {

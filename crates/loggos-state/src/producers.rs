@@ -99,6 +99,13 @@ impl Producers {
         Ok(())
     }
 
+    /// Rejects the batch of a producer that was evicted during its transaction. It might be a
+    /// retry, so the transaction has to abort.
+    pub(super) fn require_known(&self, log: LogId, producer: u64) -> Result<(), AppendRejection> {
+        let is_known = self.rows.contains_key(&(log, producer));
+        is_known.then_some(()).ok_or(AppendRejection::Producer(ProducerRejection::SequenceGap))
+    }
+
     /// Calls `append` if the batch has its producer's next sequence number. `log` must exist.
     ///
     /// If `append` fails or the batch is empty, the producer's sequence number does not advance. A

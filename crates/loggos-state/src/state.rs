@@ -703,6 +703,12 @@ impl StateMachine {
                     self.producers.check_first_sequence(log, batch)?;
                 }
             }
+            if producer.is_some()
+                && let Some(user) = header.and_then(|header| header.transactor())
+                && self.logs.transactions().has_appended(user.producer, log)
+            {
+                self.producers.require_known(log, user.producer)?;
+            }
             let mut append = || {
                 is_new = true;
                 let append = |logs: &mut Logs| logs.append(now, log, conditions, records, block);

@@ -87,6 +87,10 @@ pub fn left_to_test(mutant: Mutant) -> Option<&'static str> {
         Mutant::UndecidedUploadDeleted => Some("-p loggos-tier tests::searches"),
         // Needs an upload to fail while the next round is being collected, which is rare.
         Mutant::RoundFollowsFailedUpload => Some("-p loggos-node next_round::tests"),
+        // Simulated transactions have no sequence numbers, and no check looks for a torn backup.
+        Mutant::OpenProducerEvicted | Mutant::BackupIgnoresLease => {
+            Some("-p loggos-state transactions::tests")
+        }
         // All simulated nodes are of one version.
         Mutant::FeatureLevelRaisedEarly => Some("-p loggos-node changes::tests"),
         // Clients retry unanswered reads, which hides this bug across hundreds of seeds.

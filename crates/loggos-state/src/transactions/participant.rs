@@ -108,6 +108,11 @@ impl Participant {
         self.open.get(&producer).is_some_and(|open| !open.written.is_empty())
     }
 
+    /// Whether this producer's open transaction has appended to `log`.
+    pub(crate) fn has_appended(&self, producer: u64, log: LogId) -> bool {
+        self.open.get(&producer).is_some_and(|open| open.written.contains_key(&log))
+    }
+
     /// The first record and the producer id of each open transaction in a log, in log order.
     pub fn open_in(&self, log: LogId) -> impl Iterator<Item = (Position, u64)> {
         let all = (log, Position(0), 0)..=(log, Position(u64::MAX), u64::MAX);

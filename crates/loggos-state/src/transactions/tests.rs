@@ -11,7 +11,7 @@ use loggos_protocol::{ProducerRejection, push_record};
 use super::{Context, Coordinator, Participant, Rejection, TransactionLimits};
 use crate::{
     AppendRejection, BatchBuilder, Command, CommandKind, CommandOutcome, MailOutcome,
-    SessionLimits, StateEncoding, StateMachine,
+    ProducerLimits, SessionLimits, StateEncoding, StateMachine,
 };
 
 const HOME: GroupId = GroupId(0);
@@ -111,7 +111,15 @@ impl Cluster {
     }
 
     fn append(&mut self, group: GroupId, user: Transactor) -> Result<(), ProducerRejection> {
-        let mut block = ProducerHeader::unsequenced(user).encode().to_vec();
+        self.append_with(group, ProducerHeader::unsequenced(user))
+    }
+
+    fn append_with(
+        &mut self,
+        group: GroupId,
+        header: ProducerHeader,
+    ) -> Result<(), ProducerRejection> {
+        let mut block = header.encode().to_vec();
         push_record(&mut block, b"record");
         match self.apply(group, &Command::append(LOG, 1, &block)) {
             CommandOutcome::Appended(_) => Ok(()),
@@ -276,6 +284,33 @@ fn a_pause_postpones_commits_and_notices_when_it_has_lapsed() {
         cluster.change(TransactionChange::Resume(7)),
         Err(TransactionRejection::PauseLapsed)
     );
+}
+
+#[cfg(feature = "mutants")]
+#[test]
+fn ignored_lease_and_evicted_producer_are_caught() {
+    use loggos_mutants::{Mutant, is_caught};
+    let lapse = a_pause_postpones_commits_and_notices_when_it_has_lapsed;
+    assert!(is_caught(Mutant::BackupIgnoresLease, lapse));
+    let retry = a_retry_is_not_appended_again_after_its_producer_was_evicted;
+    assert!(is_caught(Mutant::OpenProducerEvicted, retry));
+}
+
+#[test]
+fn a_retry_is_not_appended_again_after_its_producer_was_evicted() {
+    let mut cluster = Cluster::new();
+    let producers = ProducerLimits { count_max: 1, protected_ms: 1, ..ProducerLimits::default() };
+    cluster.groups[0].set_session_limits(SessionLimits { producers, ..SessionLimits::default() });
+    let [first, _second] = ["a", "b"].map(|id| {
+        let user = cluster.claim(id, None).unwrap();
+        cluster.begin(id, user).unwrap();
+        let mut header = ProducerHeader::unsequenced(user);
+        header.batch.first_sequence = 0;
+        assert_eq!(cluster.append_with(HOME, header), Ok(()));
+        cluster.time_ms += 2;
+        header
+    });
+    assert_eq!(cluster.append_with(HOME, first), Err(ProducerRejection::SequenceGap));
 }
 
 #[test]

@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering;
 
 use loggos_base::rng::Rng;
 use loggos_client::{AsRecord, ClientError, Position, ReadLevel, ReadOptions, RecordBatch};
+use loggos_kafka::records::Fetched;
 use tokio::time::sleep;
 
 use super::{Host, Log, POLL_INTERVAL};
@@ -65,6 +66,21 @@ pub(super) async fn read_at_random((host, mut rng): (Arc<Host>, Rng)) {
         let reach = if rng.below(2) == 0 { log.tail().min(12) } else { log.tail() };
         let (from, level) = (log.tail() - rng.below(reach + 1), pick_level(&mut rng));
         read(&host, log, from, level, rng.below(40) as u32).await;
+        if rng.below(4) == 0 {
+            fetch(&host, log, from, 1 + rng.below(3) as u32).await;
+        }
+    }
+}
+
+/// A Kafka consumer must get past aborted records, even if its fetch finds nothing else.
+async fn fetch(host: &Host, log: &Log, from: u64, records_max: u32) {
+    let options = ReadOptions { level: ReadLevel::Local, records_max, ..ReadOptions::default() };
+    if let Ok(read) = log.client.read_stored(Position(from), options).await
+        && read.next.0 > from
+        && Fetched::new(&read, false, usize::MAX).next <= from
+    {
+        let text = format!("a fetch stays at {from}, although its read has reached {}", read.next);
+        host.reports.push(Report::Complaint(text));
     }
 }
 
