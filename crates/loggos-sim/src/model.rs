@@ -438,6 +438,12 @@ impl Model {
         let Some(batch) = append.producer.filter(|_| self.has_log(append.log)) else {
             return (self.append_now(append), true);
         };
+        if append.transactor.is_some()
+            && self.transactions.has_appended(batch.producer, append.log)
+            && let Some(refusal) = self.producers.require_known(append.log, batch.producer)
+        {
+            return (refusal, false);
+        }
         let records = append.records.len() as u32;
         if let Some(decided) = self.producers.decide(append.log, batch, records, self.time_ms) {
             return (decided, false);

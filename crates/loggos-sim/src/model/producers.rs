@@ -74,6 +74,12 @@ impl Producers {
         Some(refused(ErrorCode::BadRequest, why as u64))
     }
 
+    /// Returns a rejection if the log does not know the producer.
+    pub(super) fn require_known(&self, log: LogId, producer: u64) -> Option<Decision> {
+        let is_unknown = !self.known.contains_key(&(log, producer));
+        is_unknown.then(|| refused(ErrorCode::BadRequest, SequenceGap as u64))
+    }
+
     /// Returns the result of a rejected or duplicate batch, or `None` if the batch should be
     /// appended.
     pub(super) fn decide(

@@ -110,6 +110,12 @@ impl Transactions {
         Some(refused(ErrorCode::BadRequest, why as u64))
     }
 
+    /// Whether the producer's open transaction has records in this log.
+    pub(super) fn has_appended(&self, producer: u64, log: LogId) -> bool {
+        let mut open = self.ids.values().filter(|id| id.is_open() && id.user.producer == producer);
+        open.any(|id| id.written.contains_key(&log))
+    }
+
     pub(super) fn appended(&mut self, user: Transactor, log: LogId, positions: Range<u64>) {
         let id = self.ids.values_mut().find(|id| id.is_open_for(user)).expect("it was admitted");
         for position in positions {

@@ -141,7 +141,8 @@ impl Zones {
     }
 
     fn leader(&self) -> usize {
-        let mut kafka = Kafka::connect(&self.brokers[0]);
+        let running = self.cluster.nodes.iter().position(|node| node.is_running()).unwrap();
+        let mut kafka = Kafka::connect(&self.brokers[running]);
         wait_for("the partition has a leader", || {
             let leaders = kafka.metadata(&["t"], false).topics.remove(0).1.ok()?;
             usize::try_from(leaders[0] - 1).ok()
