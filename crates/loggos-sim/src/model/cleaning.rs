@@ -34,6 +34,9 @@ pub(super) struct Cleaning {
     cleaned: Position,
     /// The log time at which each record was removed.
     removed_ms: BTreeMap<u64, u64>,
+    /// Removals up to this log time were older than the tombstone retention when a sweep began. A
+    /// later rise of the retention does not undo that, because readers have been told of the purge.
+    expired_ms: Option<u64>,
 }
 
 impl Cleaning {
@@ -52,18 +55,21 @@ impl Cleaning {
         let must_go = is_gone(position)
             || (end.is_some() && is_aborted(position))
             || keys_end.is_some_and(is_replaced);
-        let retention_ms = self.settings.as_ref().map_or(0, |settings| settings[0]);
         let is_long_gone =
-            |earlier| self.removed_ms.get(&earlier).is_some_and(|ms| ms + retention_ms <= now_ms);
+            |earlier| self.removed_ms.get(&earlier).is_some_and(|ms| Some(*ms) <= self.expired_ms);
         let has_expired = || {
             keys_end.is_some()
                 && change(position).1
                 && versions(position, first..position).all(|at| is_long_gone(at) || is_aborted(at))
         };
         if is_gap != must_go && !(is_gap && has_expired()) {
+            let describe = |at| (at, change(at).1, is_aborted(at), self.removed_ms.get(&at));
             return Err(format!(
-                "record {position} is wrongly {}",
-                if is_gap { "removed" } else { "kept" }
+                "record {position} is wrongly {} at {now_ms} ms, in a sweep of {first}..{end:?} \
+                 with {:?}; its key's (position, is tombstone, is aborted, removal): {:?}",
+                if is_gap { "removed" } else { "kept" },
+                self.settings,
+                Vec::from_iter(versions(position, 0..u64::MAX).map(describe)),
             ));
         }
         if is_gap {
@@ -88,8 +94,10 @@ impl Model {
                 if generation == log.generation && log.first_local < end =>
             {
                 cleaning.sweep = Some(end);
-                if cleaning.settings.is_some() {
+                if let Some(settings) = &cleaning.settings {
                     cleaning.horizon = cleaning.horizon.max(end);
+                    let expired_ms = self.time_ms.checked_sub(settings[0]);
+                    cleaning.expired_ms = cleaning.expired_ms.max(expired_ms);
                 }
                 self.copies.entry(id).or_default().begin_sweep(Slot(self.states.len() as u64 + 1));
             }

@@ -87,6 +87,7 @@ pub(super) async fn run(client: Client, setup: ClientSetup, reports: Arc<Reports
     }
     tokio::spawn(manage_logs(fork()));
     tokio::spawn(readers::read_at_random(fork()));
+    tokio::spawn(readers::poll_at_stable(fork()));
     for index in 0..LOGS {
         tokio::spawn(readers::subscribe(host.clone(), index));
     }

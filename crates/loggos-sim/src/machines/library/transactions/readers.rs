@@ -2,13 +2,16 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use loggos_base::rng::Rng;
 use loggos_client::{AsRecord, ClientError, Position, ReadLevel, ReadOptions, RecordBatch};
 use loggos_kafka::records::Fetched;
+use loggos_protocol::transaction::BEYOND_EVERY_TAIL;
 use tokio::time::sleep;
 
 use super::{Host, Log, POLL_INTERVAL};
+use crate::machines::client::checklist::POLL_WAIT_MS;
 use crate::machines::client::pick_level;
 use crate::machines::library::workload::Report;
 use crate::parts::history::TransactionEvent;
@@ -57,6 +60,24 @@ pub(super) async fn read(
         host.reports.push(Report::Complaint(text));
     }
     report(host, log, from, reply)
+}
+
+/// Long-polls at the stable position. A poll must return as soon as that has moved, so one that
+/// runs out of time cannot report a higher one.
+pub(super) async fn poll_at_stable((host, mut rng): (Arc<Host>, Rng)) {
+    while host.pause(&mut rng, 200).await {
+        let log = host.draw_log(&mut rng);
+        let options = ReadOptions { level: ReadLevel::Local, ..ReadOptions::default() };
+        let Ok(bounds) = log.client.read_stored(BEYOND_EVERY_TAIL, options).await else { continue };
+        let (from, wait) = (bounds.stable(), Duration::from_millis(POLL_WAIT_MS.into()));
+        if let Ok(batch) = log.client.read_stored(from, ReadOptions { wait, ..options }).await
+            && batch.next == from
+            && from < batch.stable()
+        {
+            let text = format!("a long poll at {from} is empty, but {} is stable", batch.stable());
+            host.reports.push(Report::Complaint(text));
+        }
+    }
 }
 
 /// Reads near the tails, where records are undecided, and anywhere before them.
