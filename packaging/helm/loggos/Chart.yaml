@@ -1,5 +1,5 @@
 apiVersion: v2
 name: loggos
 description: A replicated log on Multi-Paxos and io_uring
-version: 0.1.0
-appVersion: 0.2.0
+version: 0.3.0
+appVersion: 0.3.0

@@ -1,4 +1,4 @@
-# Required: an image built from packaging/container/Containerfile, such as example.com/loggos:0.2.0.
+# Required: an image built from packaging/container/Containerfile, such as example.com/loggos:0.3.0.
 image: ""
 imagePullSecrets: []
 
