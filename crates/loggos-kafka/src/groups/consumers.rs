@@ -143,8 +143,10 @@ impl Consumers {
         }
         let (id, former) = (identity.member.clone(), self.predecessor(group, &identity, step)?);
         let rejoining = self.by_id.get(&id).map(|consumer| consumer.config.clone());
+        // After it has left in mid-rebalance, librdkafka may join without its settings. This code
+        // makes it send them all, whereas Kafka's INVALID_REQUEST ends the consumer.
         if rejoining.is_none() && request.changes.timeouts.is_none() {
-            return Err(Code::InvalidRequest);
+            return Err(Code::UnknownMemberId);
         }
         let revision = request.catalog.revision();
         let mut config = rejoining.unwrap_or_default().with(&request.changes);

@@ -37,12 +37,15 @@ struct Client {
     owned: Vec<i32>,
     /// The size of the topic in its heartbeats.
     partitions: i32,
+    /// Whether it sends its timeouts when it joins.
+    sends_timeouts: bool,
 }
 
 impl Client {
     fn new(member: &str, instance: Option<&str>) -> Client {
         let identity = Identity { member: member.into(), ..newcomer(instance) };
-        Client { claim: Claim { generation: JOINING, identity }, owned: Vec::new(), partitions: 4 }
+        let claim = Claim { generation: JOINING, identity };
+        Client { claim, owned: Vec::new(), partitions: 4, sends_timeouts: true }
     }
 
     /// Sends a heartbeat, and ignores the reply.
@@ -53,7 +56,8 @@ impl Client {
             rebalance: Duration::from_secs(REBALANCE_S),
         };
         let names = Some(BTreeSet::from(["t".to_owned()]));
-        let first = Changes { timeouts: Some(timeouts), names, ..Changes::default() };
+        let timeouts = self.sends_timeouts.then_some(timeouts);
+        let first = Changes { timeouts, names, ..Changes::default() };
         let request = Heartbeat {
             claim: self.claim.clone(),
             client_id: "client".into(),
@@ -222,6 +226,15 @@ fn only_an_empty_group_changes_its_protocol() {
     group.pass(REBALANCE_S);
     assert_eq!(first.with_epoch(JOINING).beat(group), 4);
     assert!(group.has_offsets(offsets("t", 1, [0])));
+}
+
+#[test]
+fn a_member_that_returns_without_its_settings_is_told_to_join_afresh() {
+    let (group, first, _) = &mut pair(None);
+    first.with_epoch(LEAVING).send(group, false).unwrap();
+    let hasty = Client { sends_timeouts: false, ..first.with_epoch(JOINING) };
+    assert_eq!(hasty.send(group, false), Err(Code::UnknownMemberId));
+    assert!(first.with_epoch(JOINING).send(group, false).is_ok());
 }
 
 #[test]
