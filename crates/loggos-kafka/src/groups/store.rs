@@ -13,11 +13,20 @@ use loggos_gateway_common::kafka::groups::{Record, Stored, replay};
 use loggos_gateway_common::table_log::TableLog;
 use loggos_protocol::APPEND_RECORDS_MAX;
 use loggos_protocol::transaction::Outcomes;
+use tokio::time::Instant;
 
 use super::settings::Settings;
 use super::step::Proposal;
 
 const LEVEL: ReadLevel = ReadLevel::ReadIndex;
+/// The next coordinator may need a disk read for each append, however small, so this many of them
+/// also call for a snapshot.
+const SPARE_APPENDS_MAX: usize = 256;
+/// A large snapshot allows one more append for each this many of its bytes, which bounds its cost.
+const SNAPSHOT_BYTES_PER_APPEND: usize = 2048;
+/// The least time between snapshots that small appends call for. A trim restarts the attempt of a
+/// backup that is reading the log.
+const SNAPSHOT_PAUSE: Duration = Duration::from_secs(30);
 
 #[derive(Debug, thiserror::Error)]
 pub(super) enum StoreError {
@@ -36,6 +45,9 @@ pub(super) struct Store {
     /// The total size of the log's retained records, including the last snapshot.
     bytes: usize,
     snapshot_bytes: usize,
+    /// The appends since the last snapshot. After a takeover, each retained record counts as one.
+    appends: usize,
+    snapshot_at: Option<Instant>,
     /// Whether a pending offset has held back the last trim. `bytes` omits the records it kept.
     is_held_back: bool,
 }
@@ -55,12 +67,22 @@ impl Store {
         // takeover record with the same fence, this coordinator's appends would wrongly still
         // succeed.
         let (stored, bytes) = (replay(client, &status).await?, status.bytes as usize);
-        Ok((Store { log, settings, bytes, snapshot_bytes: 0, is_held_back: false }, stored))
+        let store = Store {
+            log,
+            settings,
+            bytes,
+            snapshot_bytes: 0,
+            appends: (status.tail - status.first) as usize,
+            snapshot_at: None,
+            is_held_back: false,
+        };
+        Ok((store, stored))
     }
 
     /// Appends the records, and returns once they are durable.
     pub(super) async fn append(&mut self, records: &[Record]) -> Result<(), StoreError> {
         self.bytes += append_in_batches(&mut self.log, records, &self.settings).await?;
+        self.appends += 1;
         Ok(())
     }
 
@@ -77,6 +99,7 @@ impl Store {
             .flat_map(|(_, records)| records)
             .map(|record| record.len())
             .sum::<usize>();
+        self.appends += appends.len();
         Ok(self.log.append_in_transactions(&appends).await?)
     }
 
@@ -95,7 +118,13 @@ impl Store {
     /// would keep those records long after the transaction's deadline.
     pub(super) fn wants_snapshot(&self, has_pending: impl FnOnce() -> bool) -> bool {
         self.bytes > 2 * self.snapshot_bytes + self.settings.slack_bytes
+            || self.has_many_appends()
             || (self.is_held_back && !has_pending())
+    }
+
+    fn has_many_appends(&self) -> bool {
+        self.appends > SPARE_APPENDS_MAX + self.snapshot_bytes / SNAPSHOT_BYTES_PER_APPEND
+            && self.snapshot_at.is_none_or(|at| at.elapsed() >= SNAPSHOT_PAUSE)
     }
 
     /// Appends a snapshot. Once the whole snapshot is durable, trims the earlier records. A pending
@@ -110,6 +139,7 @@ impl Store {
             async move |log: &mut TableLog| append_in_batches(log, snapshot, settings).await;
         self.snapshot_bytes = self.log.rewrite::<_, StoreError>(kept, write).await?;
         (self.bytes, self.is_held_back) = (self.snapshot_bytes, kept.is_some());
+        (self.appends, self.snapshot_at) = (0, Some(Instant::now()));
         Ok(())
     }
 }

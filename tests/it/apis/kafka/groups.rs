@@ -130,6 +130,18 @@ fn a_generation_and_its_offsets_survive_the_coordinator() {
 }
 
 #[test]
+fn many_small_commits_leave_few_records_for_the_next_coordinator() {
+    let (cluster, brokers) = start(1, &[]);
+    let (mut consumer, _) = Consumer::at_coordinator(&brokers, "g");
+    consumer.kafka.create_topic("t", 1);
+    (0..300).for_each(|offset| consumer.commit("t", offset, "").unwrap());
+    let logs = cluster.client().list_logs(ReadLevel::ReadIndex).unwrap();
+    let shard = logs.iter().find(|log| log.name.starts_with("loggos/kafka/groups/")).unwrap();
+    assert!(shard.tail - shard.first < 100, "{shard:?}");
+    assert_eq!(consumer.fetch("t"), Ok((299, String::new())));
+}
+
+#[test]
 fn offsets_survive_trims_and_a_restore_but_not_their_topic() {
     let (cluster, brokers) = start(1, &[]);
     let (mut consumer, _) = Consumer::at_coordinator(&brokers, "g");
