@@ -128,6 +128,14 @@ def kafka(current: Round) -> Figures:
         yield f"{side}: memory", max(own)
 
 
+def transactions(current: Round) -> Figures:
+    """The short back-off spares Kafka 3 a wait of 20 ms in most transactions."""
+    flags = f"--cases throughput small --rounds 5 --client retry.backoff.ms=1 --json {current.scratch}/rates"
+    current.run(f"tools/conformance/kafka {current.loggos} transaction-speed {flags}")
+    [report] = current.files("rates")
+    return [(name, value) for name, values in report.items() for value in values]
+
+
 def script(line: str, current: Round) -> Figures:
     """Runs a script that prints the name and the values of each figure."""
     lines = current.json_lines(line.replace("LOGGOS", str(current.loggos)) + " --json")
@@ -177,5 +185,6 @@ SUBJECTS: dict[str, tuple[Callable[[Round], Figures], int]] = {
     "loads": (partial(script, "tools/real-loads LOGGOS --rounds 1 --cases one-group sustained"), 3),
     "tiering": (tiering, 3),
     "kafka": (kafka, 1),
+    "transactions": (transactions, 1),
     "simulator": (simulator, 1),
 }

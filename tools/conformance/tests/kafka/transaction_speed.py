@@ -16,6 +16,7 @@ import os
 import time
 from concurrent.futures import FIRST_EXCEPTION, ThreadPoolExecutor, wait
 from contextlib import ExitStack, closing
+from pathlib import Path
 from threading import Event
 
 from bare_producer import BareProducer, transact
@@ -58,6 +59,7 @@ def throughput(args):
     show("a commit every 100 ms", rates[100])
     show("idempotent", rates[NO_TRANSACTIONS])
     show("ratio", [ours / plain for ours, plain in zip(*rates.values(), strict=True)], 2)
+    return {"commits every 100 ms": rates[100], "idempotent": rates[NO_TRANSACTIONS]}
 
 
 def run_small(args, side, producers, seconds):
@@ -94,6 +96,8 @@ def small_rounds(args, sides, producers):
     if "kafka" in sides:
         show("loggos / kafka", ratios, 2)
         show("kafka's CPU in JIT, %", jits["kafka"])
+    return {f"{name}: {producers} {figure}": series[name]
+            for figure, series in [("producers", rates), ("producers, JIT %", jits)] for name in sides}
 
 
 def small(args):
@@ -102,8 +106,8 @@ def small(args):
         if os.environ.get("KAFKA_HOME"):
             sides["kafka"] = stack.enter_context(KafkaSide(TRANSACTION_LOG | dict(args.broker)))
             warm_jit(args, sides["kafka"])
-        for producers in args.producers:
-            small_rounds(args, sides, producers)
+        return {name: values for producers in args.producers
+                for name, values in small_rounds(args, sides, producers).items()}
 
 
 def check_committed(cluster, topic, partition, expected):
@@ -272,9 +276,13 @@ def main():
     add("--client", nargs="+", type=setting, default=[], metavar="NAME=VALUE",
         help="settings of Java's client on all sides. After CONCURRENT_TRANSACTIONS from Kafka 3, it waits for 20 ms, "
              "or for retry.backoff.ms if that is less")
+    add("--json", type=Path, metavar="FILE", help="receives the rates of each round of throughput and small")
     args = parser.parse_args()
+    figures = {}
     for case in args.cases:
-        cases[case](args)
+        figures |= cases[case](args) or {}
+    if args.json:
+        args.json.write_text(json.dumps(figures))
 
 
 if __name__ == "__main__":
