@@ -75,7 +75,7 @@ fn explain(code: Code) -> Failure {
         }
         Code::GroupMaxSizeReached => "the group has too many members, or its shard is full",
         Code::InvalidRequest => {
-            "the subscription has too many topics or partitions, or the member id or epoch is invalid"
+            "the subscription has too many topics or partitions, or the id or epoch is invalid"
         }
         _ => "",
     })
