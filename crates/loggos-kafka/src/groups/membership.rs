@@ -71,7 +71,12 @@ impl Membership {
     pub(super) fn snapshot(&self) -> impl Iterator<Item = (Duration, Change)> {
         let members = self.members.by_id.iter().flat_map(|(id, member)| {
             let (profile, assignment) = (member.profile.clone(), member.assignment.clone());
+            let silence = member.stored_silence;
+            let unheard =
+                (!silence.is_zero()).then(|| Change::Silence { member: id.clone(), silence });
             [Change::Member(profile), Change::Assignment { member: id.clone(), assignment }]
+                .into_iter()
+                .chain(unheard)
         });
         members.chain([Change::Header(self.header.clone())]).map(|change| (self.changed_at, change))
     }

@@ -251,6 +251,9 @@ fn a_failover_keeps_the_generation_and_restarts_the_sessions() {
 fn a_dead_member_expires_although_coordinators_keep_changing() {
     let (mut fixture, [alive, dead]) = Fixture::stable([None, None]);
     for round in 1..=SESSION_S {
+        if round % 2 == 0 {
+            fixture.log = fixture.coordinator.snapshot().iter().map(Record::encode).collect();
+        }
         fixture = Fixture::load(&fixture.log);
         fixture.pass(2);
         let expected = if 2 * round < SESSION_S { DONE } else { Err(Code::RebalanceInProgress) };
