@@ -143,8 +143,8 @@ impl Consumers {
         }
         let (id, former) = (identity.member.clone(), self.predecessor(group, &identity, step)?);
         let rejoining = self.by_id.get(&id).map(|consumer| consumer.config.clone());
-        // After it has left in mid-rebalance, librdkafka may join without its settings. This code
-        // makes it send them all, whereas Kafka's INVALID_REQUEST ends the consumer.
+        // After it has left in mid-rebalance, librdkafka may join without its settings.
+        // UNKNOWN_MEMBER_ID makes it send them all, whereas INVALID_REQUEST would end the consumer.
         if rejoining.is_none() && request.changes.timeouts.is_none() {
             return Err(Code::UnknownMemberId);
         }

@@ -22,7 +22,7 @@ const LEVEL: ReadLevel = ReadLevel::ReadIndex;
 /// The next coordinator may need a disk read for each append, however small, so this many of them
 /// also call for a snapshot.
 const SPARE_APPENDS_MAX: usize = 256;
-/// A large snapshot allows one more append for each this many of its bytes, which bounds its cost.
+/// Large snapshots are taken less often, so that they cost at most this many bytes per append.
 const SNAPSHOT_BYTES_PER_APPEND: usize = 2048;
 /// The least time between snapshots that small appends call for. A trim restarts the attempt of a
 /// backup that is reading the log.
@@ -117,14 +117,10 @@ impl Store {
     /// A trim that was held back is made up for once no offset is pending. Otherwise an idle shard
     /// would keep those records long after the transaction's deadline.
     pub(super) fn wants_snapshot(&self, has_pending: impl FnOnce() -> bool) -> bool {
+        let snapshot_age = self.snapshot_at.map(|at| at.elapsed());
         self.bytes > 2 * self.snapshot_bytes + self.settings.slack_bytes
-            || self.has_many_appends()
+            || are_too_many(self.appends, self.snapshot_bytes, snapshot_age)
             || (self.is_held_back && !has_pending())
-    }
-
-    fn has_many_appends(&self) -> bool {
-        self.appends > SPARE_APPENDS_MAX + self.snapshot_bytes / SNAPSHOT_BYTES_PER_APPEND
-            && self.snapshot_at.is_none_or(|at| at.elapsed() >= SNAPSHOT_PAUSE)
     }
 
     /// Appends a snapshot. Once the whole snapshot is durable, trims the earlier records. A pending
@@ -142,6 +138,12 @@ impl Store {
         (self.appends, self.snapshot_at) = (0, Some(Instant::now()));
         Ok(())
     }
+}
+
+/// Whether the appends since a snapshot of this size and age call for the next one.
+fn are_too_many(appends: usize, snapshot_bytes: usize, snapshot_age: Option<Duration>) -> bool {
+    appends > SPARE_APPENDS_MAX + snapshot_bytes / SNAPSHOT_BYTES_PER_APPEND
+        && snapshot_age.is_none_or(|age| age >= SNAPSHOT_PAUSE)
 }
 
 /// Appends the records in batches of about `append_bytes`, and returns their total encoded size.
@@ -164,4 +166,20 @@ async fn append_in_batches(
         total_bytes += bytes;
     }
     Ok(total_bytes)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_recent_or_large_snapshot_postpones_the_next() {
+        let seconds = |seconds| Some(Duration::from_secs(seconds));
+        assert!(!are_too_many(256, 0, None));
+        assert!(are_too_many(257, 0, None));
+        assert!(!are_too_many(10_000, 0, seconds(29)));
+        assert!(are_too_many(257, 0, seconds(30)));
+        assert!(!are_too_many(768, 1 << 20, seconds(30)));
+        assert!(are_too_many(769, 1 << 20, seconds(30)));
+    }
 }
