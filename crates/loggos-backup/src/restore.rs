@@ -22,7 +22,5 @@ pub use selection::Selection;
 pub use stored_tier::StoredTier;
 pub use target::RestoreTarget;
 
-const KAFKA_CATALOG: &str = "loggos/kafka/topics";
-const KAFKA_GROUPS_PREFIX: &str = "loggos/kafka/groups/";
 /// The minimum compaction lag with which a log keeps every record.
 const ENDLESS_LAG_MS: u64 = i64::MAX as u64;

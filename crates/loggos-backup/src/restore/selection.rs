@@ -5,9 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use loggos_client::compaction::CompactionSettings;
 use loggos_client::kv::DEFAULT_SPACE;
 use loggos_client::{LogStatus, Retention};
-use loggos_protocol::internal_logs::{S2_CATALOG, is_internal, needs_snapshot};
+use loggos_protocol::internal_logs::{KAFKA_TOPICS, S2_CATALOG, is_internal, needs_snapshot};
 
-use super::KAFKA_CATALOG;
 use super::marker::identify;
 use super::plan::{Contents, RestorePlan, Source};
 use super::retention::most_generous;
@@ -236,7 +235,7 @@ impl<'a> Selection<'a> {
             let why = "a log's retention at the target time may differ from that of any point";
             lines.push(format!("{why}; --without-retention keeps every restored record"));
         }
-        if self.until_ms.is_some() && self.logs.values().any(|log| log.name == KAFKA_CATALOG) {
+        if self.until_ms.is_some() && self.logs.values().any(|log| log.name == KAFKA_TOPICS) {
             let why = "Kafka's topics and offsets may not match their logs between two points";
             lines.push(format!("{why}; prefer --point"));
         }

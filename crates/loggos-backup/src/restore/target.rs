@@ -15,11 +15,14 @@ use loggos_client::compaction::CompactedLog;
 use loggos_client::kv::DEFAULT_SPACE;
 use loggos_client::{AsRecord, ChangeOptions, LogStatus, MemberChange, ReadLevel};
 use loggos_kafka::groups::rewind_offsets;
-use loggos_protocol::internal_logs::{RESTORE_MARKER, S2_CATALOG, is_internal};
+use loggos_protocol::internal_logs::{
+    KAFKA_GROUPS_PREFIX, KAFKA_TOPICS, RESTORE_MARKER, S2_CATALOG, is_internal,
+};
 use loggos_protocol::transaction::{self, TransactionChange};
 use loggos_protocol::{HUGE_FEATURE_LEVEL, RECORD_BYTES_MAX, compaction};
 use loggos_state::{Command, CommandKind};
 
+use super::ENDLESS_LAG_MS;
 use super::catalogs::Catalogs;
 use super::marker::Marker;
 use super::plan::{Contents, RestorePlan};
@@ -27,7 +30,6 @@ use super::read_back::ExpectedRecords;
 use super::retention::most_generous;
 use super::vacancy::{Task, choose_task};
 use super::writer::GroupWriter;
-use super::{ENDLESS_LAG_MS, KAFKA_CATALOG, KAFKA_GROUPS_PREFIX};
 use crate::error::BackupError;
 use crate::keys::{advance_unused_default, compare_space, restore_space, set_revision_floor};
 use crate::runs::{Run, expanded, is_misdated};
@@ -197,7 +199,7 @@ impl RestoreTarget {
         // The flush waits for any trims that the leader has already proposed.
         check_untrimmed(logs, &self.flush_and_find(logs, BackupError::Differs)?)?;
         self.set_compactions(plan, &made, !plan.drops_retention)?;
-        if unreadable.is_none() && logs.iter().any(|log| log.name == KAFKA_CATALOG) {
+        if unreadable.is_none() && logs.iter().any(|log| log.name == KAFKA_TOPICS) {
             let rewind = || self.client.block_on(async |to| rewind_offsets(to).await);
             let rewound = (1..REWIND_ATTEMPTS).fold(rewind(), |last, _| last.or_else(|_| rewind()));
             rewound.map_err(|error| BackupError::Kafka(error.to_string()))?;
@@ -253,7 +255,7 @@ impl RestoreTarget {
         // Between two points, a catalog may have limits that neither point has recorded. It may
         // also have been raised by an earlier attempt.
         let was_raised = |log: &LogStatus| {
-            [KAFKA_CATALOG, S2_CATALOG].contains(&&*log.name) && written[&log.log].tail > log.tail
+            [KAFKA_TOPICS, S2_CATALOG].contains(&&*log.name) && written[&log.log].tail > log.tail
         };
         let is_catalog_newer = plan.until_ms.is_some() || logs.iter().any(was_raised);
         let mut to_keep = BTreeMap::new();
@@ -409,7 +411,7 @@ impl RestoreTarget {
             // restore, the gateways record the new ids of the topics' logs.
             let may_have_grown = self.task != Task::Begin
                 && (log.name.starts_with(KAFKA_GROUPS_PREFIX)
-                    || [KAFKA_CATALOG, S2_CATALOG].contains(&&*log.name));
+                    || [KAFKA_TOPICS, S2_CATALOG].contains(&&*log.name));
             if found.tail < log.tail || (found.tail > log.tail && !may_have_grown) {
                 return Err(BackupError::Differs(log.name.clone()));
             }

@@ -4,6 +4,7 @@ use loggos_client::blocking::Client;
 use loggos_client::{Action, ClientOptions, ReadLevel, Secret, Token};
 use loggos_kafka::Code;
 use loggos_kafka::wire::{Reader, Writer};
+use loggos_protocol::internal_logs::KAFKA_GROUPS_PREFIX;
 
 use serde_json::{Value, json};
 
@@ -136,7 +137,7 @@ fn many_small_commits_leave_few_records_for_the_next_coordinator() {
     consumer.kafka.create_topic("t", 1);
     (0..300).for_each(|offset| consumer.commit("t", offset, "").unwrap());
     let logs = cluster.client().list_logs(ReadLevel::ReadIndex).unwrap();
-    let shard = logs.iter().find(|log| log.name.starts_with("loggos/kafka/groups/")).unwrap();
+    let shard = logs.iter().find(|log| log.name.starts_with(KAFKA_GROUPS_PREFIX)).unwrap();
     assert!(shard.tail - shard.first < 100, "{shard:?}");
     assert_eq!(consumer.fetch("t"), Ok((299, String::new())));
 }
@@ -155,7 +156,7 @@ fn offsets_survive_trims_and_a_restore_but_not_their_topic() {
     assert_eq!(consumer.commit("t", 6, &long), Err(Code::OffsetMetadataTooLarge.into()));
     (0..=130).for_each(|offset| consumer.commit("busy", offset, &long[1..]).unwrap());
     let logs = cluster.client().list_logs(ReadLevel::ReadIndex).unwrap();
-    assert!(logs.iter().any(|log| log.name.starts_with("loggos/kafka/groups/") && log.first > 100));
+    assert!(logs.iter().any(|log| log.name.starts_with(KAFKA_GROUPS_PREFIX) && log.first > 100));
 
     let folder = scratch_dir();
     cluster.command(&format!("backup --to {}/set", folder.path().display())).unwrap();
