@@ -161,6 +161,21 @@ def kafka_headline(results: Results) -> str:
     return kafka(results, [*rates, "leader killed, pause, s", "memory"])
 
 
+def transactions(results: Results) -> str:
+    series = results.subjects["transactions"]
+
+    def row(producers: int) -> list[str]:
+        ours, theirs = (f"{side}: {producers} producers" for side in ["loggos", "kafka"])
+        return [str(producers), middle(series[ours]), middle(series[theirs]), verdict(series, ours, theirs)]
+
+    header = ["producers", "Loggos, flushing every write", "Kafka, not flushing", "ratio (range)"]
+    share = spread(ratios(series, "commits every 100 ms", "idempotent"))
+    return (
+        f"{table(header, map(row, [1, 16]))}\n\n"
+        f"A producer of 1 KiB records that commits every 100 ms reaches {share} of its idempotent throughput."
+    )
+
+
 def peers_headline(results: Results) -> str:
     return peers(results, ["n3-b256-d256", "n3-b256-d1"])
 

@@ -30,6 +30,9 @@ OPTIONS = {
     JSON: ["--compression lz4", "--compression zstd"],
 }
 
+# The short back-off spares Kafka 3 a wait of 20 ms in most transactions.
+TRANSACTIONS = "--cases throughput small --rounds 5 --client retry.backoff.ms=1"
+
 
 def check_complete(name: str, report: dict[str, Any]) -> None:
     appends = report["appends"]
@@ -128,14 +131,6 @@ def kafka(current: Round) -> Figures:
         yield f"{side}: memory", max(own)
 
 
-def transactions(current: Round) -> Figures:
-    """The short back-off spares Kafka 3 a wait of 20 ms in most transactions."""
-    flags = f"--cases throughput small --rounds 5 --client retry.backoff.ms=1 --json {current.scratch}/rates"
-    current.run(f"tools/conformance/kafka {current.loggos} transaction-speed {flags}")
-    [report] = current.files("rates")
-    return [(name, value) for name, values in report.items() for value in values]
-
-
 def script(line: str, current: Round) -> Figures:
     """Runs a script that prints the name and the values of each figure."""
     lines = current.json_lines(line.replace("LOGGOS", str(current.loggos)) + " --json")
@@ -185,6 +180,6 @@ SUBJECTS: dict[str, tuple[Callable[[Round], Figures], int]] = {
     "loads": (partial(script, "tools/real-loads LOGGOS --rounds 1 --cases one-group sustained"), 3),
     "tiering": (tiering, 3),
     "kafka": (kafka, 1),
-    "transactions": (transactions, 1),
+    "transactions": (partial(script, f"tools/conformance/kafka LOGGOS transaction-speed {TRANSACTIONS}"), 1),
     "simulator": (simulator, 1),
 }

@@ -16,7 +16,6 @@ import os
 import time
 from concurrent.futures import FIRST_EXCEPTION, ThreadPoolExecutor, wait
 from contextlib import ExitStack, closing
-from pathlib import Path
 from threading import Event
 
 from bare_producer import BareProducer, transact
@@ -276,13 +275,14 @@ def main():
     add("--client", nargs="+", type=setting, default=[], metavar="NAME=VALUE",
         help="settings of Java's client on all sides. After CONCURRENT_TRANSACTIONS from Kafka 3, it waits for 20 ms, "
              "or for retry.backoff.ms if that is less")
-    add("--json", type=Path, metavar="FILE", help="receives the rates of each round of throughput and small")
+    add("--json", action="store_true", help="end with a line of JSON for each figure of throughput and small")
     args = parser.parse_args()
     figures = {}
     for case in args.cases:
         figures |= cases[case](args) or {}
     if args.json:
-        args.json.write_text(json.dumps(figures))
+        for name, values in figures.items():
+            print(json.dumps({"name": name, "values": values}))
 
 
 if __name__ == "__main__":
