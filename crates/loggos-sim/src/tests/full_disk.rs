@@ -6,12 +6,16 @@ use std::time::Duration;
 
 use loggos_base::limits::KIB;
 use loggos_base::rng::Rng;
-use loggos_base::{AppendConditions, LogId, Position, Retention};
+use loggos_base::{AppendConditions, GroupId, LogId, Position, Retention};
 use loggos_node::node::TieringOptions;
 use loggos_node::wire::ErrorCode;
+use loggos_protocol::mail::{MailChange, MailCommand, Postmark};
+use loggos_protocol::transaction::TransactionChange;
+use loggos_state::{Command, CommandKind};
 
+use crate::driver::tier_operator::NOBODY;
 use crate::machines::lone_node::LoneNode;
-use crate::machines::single_node::{restart, start};
+use crate::machines::single_node::{restart, start, start_blank};
 use crate::plan::TierPlan;
 
 /// Twelve segments, and what checkpoints need.
@@ -164,4 +168,26 @@ fn a_few_free_blocks_replace_a_spent_reserve_across_power_cuts() {
         (0..20).for_each(|_| lone.append(&RECORD).expect("there is room again"));
         assert_eq!(lone.node().watermarks().tail, tail.plus(20));
     }
+}
+
+#[test]
+fn a_leader_that_cannot_store_the_cluster_id_stays_in_the_era_of_the_mail() {
+    let (mut servers, io) = start_blank();
+    let mut lone = LoneNode::new(servers.remove(0), io);
+    lone.run(1);
+    take_free_space(&mut lone);
+    let now = lone.now();
+    lone.server.node_mut().init(now, NOBODY, Duration::from_secs(10));
+    lone.run(3);
+    assert!(lone.node().leads() && lone.node().identity().is_blank());
+
+    // An earlier leader, which knew the id, would have proposed this command.
+    let era = lone.node().options().fresh_cluster;
+    let postmark = Postmark { era, group: GroupId(0), control: GroupId(1) };
+    let change = MailChange::Transact(TransactionChange::Expire);
+    let (now, block) = (lone.now(), MailCommand { postmark, change }.to_block());
+    let command = Command::new(CommandKind::SetRetention, LogId(0), &block);
+    lone.server.node_mut().submit(now, NOBODY, &command).unwrap();
+    lone.run(5);
+    assert_eq!(lone.node().machine().mail().unwrap().postmark(), postmark);
 }

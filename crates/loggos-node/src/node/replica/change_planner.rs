@@ -116,7 +116,7 @@ impl ChangePlanner<'_> {
             holds_all: progress(member.node).held >= current.epoch,
         });
         Ok(GroupState {
-            cluster: identity.cluster_id().unwrap_or_default(),
+            cluster: identity.cluster_id().ok_or(Rejection::Overloaded)?,
             epoch: current.epoch,
             is_established: is_established(&current, &progress),
             leader: self.core.id(),

@@ -130,6 +130,11 @@ impl Server {
         token: TokenId,
         change: MailChange,
     ) -> Result<(), Rejection> {
+        // A node can lead before it has stored the cluster's id. Its postmark would begin a false
+        // era, after which the group would ignore every command of the true one.
+        if self.node.identity().is_blank() {
+            return Err(Rejection::Overloaded);
+        }
         let needs_room = match &change {
             MailChange::Create(..) | MailChange::Receive(_, true) => true,
             MailChange::Transact(change) => !self.may_use_reserve_for(change),
