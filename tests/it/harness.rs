@@ -198,6 +198,14 @@ pub(crate) fn free_address() -> String {
     format!("127.0.0.1:{}", free_ports(1)[0])
 }
 
+/// Listens at the address of a stopped node. `accept` tells at once whether anyone has dialled.
+pub(crate) fn listen_in_place_of(node: &NodeProcess) -> std::net::TcpListener {
+    // The kernel closes the sockets of a ring some time after its process has ended.
+    let listener = wait_for("the port is free", || std::net::TcpListener::bind(&node.address).ok());
+    listener.set_nonblocking(true).expect("it is a socket");
+    listener
+}
+
 #[derive(Debug)]
 pub(crate) struct NodeProcess {
     pub id: u16,

@@ -19,7 +19,10 @@ use serde_json::json;
 
 use crate::harness::http::{self, get, send};
 use crate::harness::secure::{self, Keys};
-use crate::harness::{Cluster, TEST_TIMEOUT, old_client, patient_options, scratch_dir, wait_for};
+use crate::harness::{
+    Cluster, TEST_TIMEOUT, free_address, listen_in_place_of, old_client, patient_options,
+    scratch_dir, wait_for,
+};
 
 const GROUPS: u16 = 3;
 const ID: &str = "kafka-transactions/app";
@@ -270,6 +273,34 @@ fn an_operator_aborts_a_transaction() {
     assert!(logs.iter().all(|log| read(&client, *log).is_empty()));
     let again = cluster.command("transactions --abort app").unwrap_err();
     assert!(again.contains("no undecided transaction"), "{again}");
+}
+
+#[test]
+fn a_copy_of_the_cluster_sends_no_mail_to_the_original() {
+    let mut cluster = start(3);
+    let logs = create_logs(&cluster.client());
+    (0..3).for_each(|index| cluster.kill_node(index));
+    let original = listen_in_place_of(&cluster.nodes[2]);
+    // The third member never answers at its new address, so that address is never recorded.
+    let moved = format!("3={}", free_address());
+    (0..2).for_each(|index| cluster.start_node_with(index, &["--addresses", &moved]));
+
+    let targets = cluster.nodes[..2].iter().map(|node| node.address.clone());
+    let client = Client::connect(targets, patient_options()).unwrap();
+    let commit = || {
+        client.block_on(async |client| {
+            let all = logs.iter().fold(client.transaction(), |all, log| all.append(*log, &["a"]));
+            all.commit().await.ok()
+        })
+    };
+    // A courier that gets no reply asks every member that it knows for the leader.
+    for node in &cluster.nodes[..2] {
+        wait_for("a transaction commits", commit);
+        node.stop_and_wait();
+        std::thread::sleep(Duration::from_secs(1));
+        node.go_on();
+    }
+    assert!(original.accept().is_err(), "the copy has connected to the original");
 }
 
 #[test]

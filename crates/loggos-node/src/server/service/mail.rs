@@ -529,7 +529,8 @@ impl Server {
             if parcel.messages.is_empty() && last.is_some_and(is_recent) {
                 continue;
             }
-            board.set_members(&self.node.identity().members);
+            // In a copy of a cluster, the recorded addresses may still lead to the original.
+            board.set_members(&self.node.options().node_addresses(None));
             let posted = if parcel.messages.is_empty() { u64::MAX } else { first };
             if board.dispatch(Errand::Deliver { era: own.era, to, parcel }) {
                 self.mailroom.in_transit.insert(to, (posted, now + RESEND_AFTER));
