@@ -424,8 +424,9 @@ impl Coordinator {
     /// The outcome for a participant that asks after `recover`, unless the transaction is open. A
     /// transaction that this home no longer knows is aborted.
     pub(crate) fn outcome_of(&self, asked: &Enlistment) -> Option<TransactionMessage> {
-        let stage = self.rows.get(&asked.id).filter(|row| row.number == asked.number);
-        let stage = stage.map(|row| row.stage);
+        // A home that has lost all its transactions uses their numbers again.
+        let is_asked = |row: &&Row| (row.number, row.began_ms) == (asked.number, asked.began_ms);
+        let stage = self.rows.get(&asked.id).filter(is_asked).map(|row| row.stage);
         let (producer, commits) = (asked.transactor.producer, stage == Some(Stage::Committed));
         (stage != Some(Stage::Open)).then_some(TransactionMessage::End(
             producer,

@@ -42,7 +42,7 @@ impl Cluster {
         let machine = &mut self.groups[usize::from(group.0)];
         let (mut builder, mut outcomes) = (BatchBuilder::new(BlockPool::new(0)), Vec::new());
         builder.push(command);
-        let batch = builder.seal(self.time_ms);
+        let batch = builder.seal_at(self.time_ms, self.time_ms);
         let (before, mut encoding) = (machine.encode(), StateEncoding::begin(machine));
         encoding.preserve(machine, batch.value());
         machine.apply(machine.applied().next(), batch.value(), &mut outcomes).unwrap();
@@ -268,6 +268,21 @@ fn no_transaction_stays_open_after_a_recovery() {
     let unknown = TransactionRejection::UnknownProducer;
     assert_eq!(cluster.end("open", open, true, Some(number)), Err(unknown));
     assert_eq!(cluster.begin("lost", lost), Err(unknown), "it would commit half of its work");
+}
+
+#[test]
+fn a_home_that_has_lost_everything_does_not_mistake_a_new_transaction_for_an_old_one() {
+    let mut cluster = Cluster::new();
+    let (_, old_number) = cluster.write("a");
+    cluster.groups[0] = StateMachine::default();
+    (cluster.era, cluster.time_ms) = (2, 2);
+    let user = cluster.claim("a", None).unwrap();
+    let joined = cluster.change(TransactionChange::Join("a".into(), user, GroupSet(1)));
+    assert_eq!(joined.unwrap().number, old_number);
+
+    cluster.mail(OTHER, MailChange::BeginEra);
+    cluster.deliver();
+    assert_eq!(cluster.seen(OTHER), (1, vec![0]));
 }
 
 #[test]
