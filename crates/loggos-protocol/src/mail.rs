@@ -139,8 +139,8 @@ pub fn recovered_name(name: &str, log: LogId, is_free: impl Fn(&str) -> bool) ->
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum MailChange {
-    /// Enters the postmark's era, as every change does first, and sends `LogsAnnounced` once.
-    BeginEra,
+    /// Enters the postmark's era if the group is in the given one, and sends `LogsAnnounced` once.
+    BeginEra(ClusterId),
     Subscribe(GroupId),
     /// Creates a log in whichever of these groups has the fewest of this home's logs.
     Create(LogConfig, Vec<GroupId>),
@@ -192,8 +192,8 @@ encode_enums! {
         9 FindToken(name)
     }
     MailChange {
-        0 BeginEra, 1 Subscribe(group), 2 Create(config, groups), 3 Receive(parcel, has_room),
-        4 Acknowledge(group, count), 5 Transact(change)
+        0 BeginEra(replaced), 1 Subscribe(group), 2 Create(config, groups),
+        3 Receive(parcel, has_room), 4 Acknowledge(group, count), 5 Transact(change)
     }
 }
 

@@ -47,7 +47,7 @@ pub(super) struct Tables<'a> {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Mail {
     postmark: Postmark,
-    /// Phase 1 of Paxos can revive a command of one of these eras, which must then be ignored.
+    /// An era never returns, because other groups may still have its counts of messages.
     past_eras: Vec<ClusterId>,
     /// In group 0: the added groups, sorted.
     subscribers: Vec<GroupId>,
@@ -91,14 +91,18 @@ impl Mail {
     }
 
     pub(super) fn apply(&mut self, command: MailCommand, at: &mut Tables<'_>) -> CommandOutcome {
-        if self.past_eras.contains(&command.postmark.era) {
-            return self.done(at);
-        }
-        if command.postmark.era != self.postmark.era {
-            self.begin_era(command.postmark.era, at);
+        let era = command.postmark.era;
+        if era != self.postmark.era {
+            // Phase 1 of Paxos can revive a command of an earlier era, even of one that this group
+            // has never been in.
+            let is_next = command.change == MailChange::BeginEra(self.postmark.era);
+            if !is_next || self.past_eras.contains(&era) {
+                return CommandOutcome::Mail(MailOutcome::OtherEra);
+            }
+            self.begin_era(era, at);
         }
         match command.change {
-            MailChange::BeginEra => self.finish_announcing(),
+            MailChange::BeginEra(_) => self.finish_announcing(),
             MailChange::Subscribe(group) => self.subscribe(group, at.tokens),
             MailChange::Create(config, groups) => return self.create_log(config, &groups, at),
             MailChange::Receive(parcel, has_room) => {

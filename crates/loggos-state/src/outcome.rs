@@ -87,6 +87,8 @@ pub enum MailOutcome {
     Full(GroupId),
     /// A commit or a pause must wait, because a backup is listing the groups or has just done so.
     Paused,
+    /// The command had no effect, because it does not belong to the group's era.
+    OtherEra,
 }
 
 pub(super) type AppendResult = Result<PositionRange, AppendRejection>;
@@ -208,6 +210,7 @@ impl CommandOutcome {
                 other(24, producer ^ number.rotate_left(16) ^ u64::from(epoch))
             }
             CommandOutcome::TransactionRefused(refusal) => other(25, refusal as u64),
+            CommandOutcome::Mail(MailOutcome::OtherEra) => other(26, 0),
             CommandOutcome::TimeReset => other(16, 0),
             CommandOutcome::Relocated { is_taken } => other(10, u64::from(is_taken)),
         }

@@ -22,6 +22,8 @@ pub(super) fn invalid_argument(fault: &'static str) -> RequestError {
     RequestError::new(ErrorCode::BadRequest, fault)
 }
 
+pub(super) const NOT_RESYNCHRONIZED: &str =
+    "the group has yet to resynchronize with the others after `recover`";
 const LOGS_FULL: &str = "the limit `logs` is reached: a group holds at most 65,536 logs, or \
     1,048,576 after `loggos cluster upgrade --finalize`";
 
@@ -71,6 +73,9 @@ pub(super) fn outcome_response(
         }
         CommandOutcome::Mail(MailOutcome::Paused) => {
             Err(RequestError::new(ErrorCode::Overloaded, "a backup is listing the groups"))
+        }
+        CommandOutcome::Mail(MailOutcome::OtherEra) => {
+            Err(RequestError::new(ErrorCode::Overloaded, NOT_RESYNCHRONIZED))
         }
         CommandOutcome::SessionRefused => {
             limit("the limit `sessions` is reached: the table of sessions is full")

@@ -128,7 +128,7 @@ impl Cluster {
         std::mem::swap(self.group(group), earlier.group(group));
         self.era += 1;
         for group in [HOME, OTHER_HOME, FIRST, SECOND] {
-            self.change(group, MailChange::BeginEra);
+            self.change(group, MailChange::BeginEra(ClusterId(self.era - 1)));
         }
         self.settle();
     }
@@ -290,8 +290,23 @@ fn groups_announce_their_logs_in_each_era_even_without_earlier_mail() {
         assert!(cluster.mail(HOME).has_announced(group));
     }
     cluster.era += 1;
-    cluster.change(HOME, MailChange::BeginEra);
+    cluster.change(HOME, MailChange::BeginEra(ClusterId(2)));
     assert!(!cluster.mail(HOME).has_announced(FIRST));
+}
+
+#[test]
+fn revived_command_of_an_unknown_or_past_era_is_ignored() {
+    let mut cluster = Cluster::new();
+    cluster.recover(HOME, cluster.clone());
+    let before = cluster.mail(HOME).clone();
+    let begin_after = |replaced| MailChange::BeginEra(ClusterId(replaced));
+    for (era, change) in
+        [(7, MailChange::Subscribe(FIRST)), (7, begin_after(1)), (1, begin_after(2))]
+    {
+        cluster.era = era;
+        assert_eq!(cluster.change(HOME, change), CommandOutcome::Mail(MailOutcome::OtherEra));
+        assert_eq!(cluster.mail(HOME), &before);
+    }
 }
 
 #[test]

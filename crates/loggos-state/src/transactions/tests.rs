@@ -261,7 +261,7 @@ fn no_transaction_stays_open_after_a_recovery() {
 
     cluster.era += 1;
     for group in [HOME, OTHER] {
-        cluster.mail(group, MailChange::BeginEra);
+        cluster.mail(group, MailChange::BeginEra(ClusterId(1)));
     }
     cluster.deliver();
     assert_eq!((cluster.seen(HOME), cluster.seen(OTHER)), ((2, vec![1]), (3, vec![1, 2])));
@@ -280,7 +280,7 @@ fn a_home_that_has_lost_everything_does_not_mistake_a_new_transaction_for_an_old
     let joined = cluster.change(TransactionChange::Join("a".into(), user, GroupSet(1)));
     assert_eq!(joined.unwrap().number, old_number);
 
-    cluster.mail(OTHER, MailChange::BeginEra);
+    cluster.mail(OTHER, MailChange::BeginEra(ClusterId(1)));
     cluster.deliver();
     assert_eq!(cluster.seen(OTHER), (1, vec![0]));
 }

@@ -26,7 +26,9 @@ use crate::node::{CommandFailure, Rejection, RequestHandle};
 use crate::server::access::denied;
 use crate::server::append_checks::check_level;
 use crate::server::authorizer::Caller;
-use crate::server::commands::{failure_error, invalid_argument, no_room_for_log, outcome_response};
+use crate::server::commands::{
+    NOT_RESYNCHRONIZED, failure_error, invalid_argument, no_room_for_log, outcome_response,
+};
 use crate::server::errand::Errand;
 use crate::server::error::RequestError;
 use crate::server::lookups::{Lookups, WAIT_MAX};
@@ -135,6 +137,9 @@ impl Server {
         if self.node.identity().is_blank() {
             return Err(Rejection::Overloaded);
         }
+        if self.has_stale_mail() && !matches!(change, MailChange::BeginEra(_)) {
+            self.begin_era(now)?;
+        }
         let needs_room = match &change {
             MailChange::Create(..) | MailChange::Receive(_, true) => true,
             MailChange::Transact(change) => !self.may_use_reserve_for(change),
@@ -150,6 +155,15 @@ impl Server {
             self.mailroom.ration.charge();
         }
         Ok(())
+    }
+
+    fn begin_era(&mut self, now: Instant) -> Result<(), Rejection> {
+        let replaced = self.node.machine().mail().map_or(self.postmark(), Mail::postmark).era;
+        self.submit_mail(
+            (now, RequestHandle::NOBODY),
+            TokenId::NONE,
+            MailChange::BeginEra(replaced),
+        )
     }
 
     // ---- requests ---------------------------------------------------------------------------
@@ -349,6 +363,10 @@ impl Server {
         };
         let outboxes = mail.outboxes();
         let awaited = match (proposal, outcome) {
+            (_, CommandOutcome::Mail(MailOutcome::OtherEra)) => {
+                self.start_mail_timer();
+                return self.respond_outcome(handle, outcome);
+            }
             (Some(Proposal::Delivery { from }), _) => {
                 let reply = PlacementReply::Received(outboxes.received(from));
                 self.respond_placement(handle, reply);
@@ -395,8 +413,7 @@ impl Server {
         };
         self.post_parcels(now);
         if self.has_stale_mail() {
-            let text = "the group has yet to resynchronize with the others after `recover`";
-            return Err(self.unknown_outcome(text.to_owned()));
+            return Err(self.unknown_outcome(NOT_RESYNCHRONIZED.to_owned()));
         }
         let deadline = if self.mailroom.delayed.len() < DELAYED_MAX { now + WAIT_MAX } else { now };
         self.reply_or_delay(now, DelayedReply { handle, deadline, awaited });
@@ -496,7 +513,7 @@ impl Server {
         {
             self.node.request_upkeep();
             // A rejected change is still due the next time.
-            _ = self.submit_mail((now, RequestHandle::NOBODY), TokenId::NONE, MailChange::BeginEra);
+            _ = self.begin_era(now);
         }
         self.tend_transactions(now);
         self.review_mail(now);
