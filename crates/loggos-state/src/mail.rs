@@ -70,6 +70,11 @@ impl Mail {
         self.postmark
     }
 
+    /// The present era and all earlier ones.
+    pub fn eras(&self) -> impl Iterator<Item = ClusterId> {
+        self.past_eras.iter().copied().chain([self.postmark.era])
+    }
+
     pub fn has_tokens(&self) -> bool {
         self.has_tokens
     }

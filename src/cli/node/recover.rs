@@ -22,6 +22,7 @@ use loggos_base::{
 use loggos_io::Clock;
 use loggos_log::{DataDir, Identity};
 use loggos_node::node::{Node, NodeOptions};
+use loggos_state::Mail;
 use loggos_sys::posix::{Posix, PosixOptions};
 use loggos_sys::shared::{DirLock, lock_data_dir, random_u128};
 use serde::{Deserialize, Serialize};
@@ -166,6 +167,8 @@ struct Survivor {
     members: Vec<NodeId>,
     /// The configurations that any of its groups has applied or accepted.
     configurations: Vec<Configuration>,
+    /// The cluster ids under which any of its groups has handled mail.
+    eras: Vec<ClusterId>,
     is_witness: bool,
     logs: Vec<LogPositions>,
 }
@@ -185,7 +188,7 @@ impl Survivor {
         let blank = || CliError::failed("it is blank: abandon this member too");
         let founding = identity.founding.clone().ok_or_else(blank)?;
         let (mut members, mut is_witness, mut logs) = (Vec::new(), false, Vec::new());
-        let mut configurations = Vec::new();
+        let (mut configurations, mut eras) = (Vec::new(), Vec::new());
         for group in (0..identity.group_count).map(GroupId) {
             let options = NodeOptions::of_disk(&identity, group, BlockPool::new(0), 0);
             let node = Node::open(&mut io, options).and_then(|node| node.check().map(|()| node));
@@ -199,10 +202,21 @@ impl Survivor {
                 node.report().status(io.now()).members.iter().map(|member| NodeId(member.id)),
             );
             configurations.extend(node.held_configurations());
+            eras.extend(node.machine().mail().into_iter().flat_map(Mail::eras));
             is_witness |= node.identity().is_witness();
             logs.extend(positions_of(&mut node, &mut io, group)?);
         }
-        Ok(Survivor { io, _lock, identity, founding, members, configurations, is_witness, logs })
+        Ok(Survivor {
+            io,
+            _lock,
+            identity,
+            founding,
+            members,
+            configurations,
+            eras,
+            is_witness,
+            logs,
+        })
     }
 }
 
@@ -231,9 +245,16 @@ pub(crate) fn run(args: &RecoverArgs) -> Result<(), CliError> {
         Some(cluster) => cluster,
         None => ClusterId(random_u128().map_err(CliError::failed)?),
     };
-    if here.iter().any(|of| of.identity.abandonment != decision && of.founding.cluster == cluster) {
+    let was_used = |of: &Survivor| {
+        if of.founding.cluster == cluster {
+            of.identity.abandonment != decision
+        } else {
+            of.eras.contains(&cluster)
+        }
+    };
+    if here.iter().any(was_used) {
         return Err(CliError::usage(
-            "--cluster-id is the old id: use the one that `recover` printed",
+            "--cluster-id is an old id: use the one that `recover` printed, or leave it out",
         ));
     }
     for survivor in here.iter_mut().filter(|_| !args.dry_run) {

@@ -96,6 +96,25 @@ fn recovered_cluster_refuses_its_former_life_and_grows_again() {
     check_records(&cluster, new, 0..4);
 }
 
+#[test]
+fn transactions_go_on_after_a_recovery_and_the_earlier_id_cannot_return() {
+    let mut cluster = Cluster::start_with(3, &["--groups", "2"], &[]);
+    let commit = |client: Client| {
+        client.block_on(async |client| client.transaction().append(LogId(0), &["a"]).commit().await)
+    };
+    commit(cluster.client()).unwrap();
+    let earlier = cluster.client().status().unwrap().cluster_id.unwrap();
+    cluster.wait_until_durable();
+    (0..3).for_each(|index| cluster.kill_node(index));
+    recover(&cluster, 0, "--abandon-members 2,3").expect("it fits");
+    cluster.start_node(0);
+    commit(cluster.client()).expect("the groups have begun a new era");
+
+    cluster.kill_node(0);
+    let refusal = recover(&cluster, 0, &format!("--abandon-members 2,3 --cluster-id {earlier}"));
+    assert!(refusal.as_ref().is_err_and(|why| why.contains("an old id")), "{refusal:?}");
+}
+
 const KEPT: std::ops::Range<u64> = 30..90;
 
 /// Recovers node 1, which was killed just after it had installed a snapshot.

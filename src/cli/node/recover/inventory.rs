@@ -2,13 +2,15 @@
 
 use std::path::Path;
 
-use loggos_base::{BlockPool, Configuration, Epoch, Founding, GroupId, Incarnation, NodeId};
+use loggos_base::{
+    BlockPool, ClusterId, Configuration, Epoch, Founding, GroupId, Incarnation, NodeId,
+};
 use loggos_io::Storage;
 use loggos_log::{DataDir, Identity, StoredReplica};
 use loggos_node::node::{Node, NodeFailure, NodeOptions};
 use loggos_protocol::mail::{MailChange, MailCommand};
 use loggos_protocol::placement::ClusterMap;
-use loggos_state::{BatchView, CommandKind};
+use loggos_state::{BatchView, CommandKind, Mail};
 use loggos_sys::posix::{Posix, PosixOptions};
 use serde::{Deserialize, Serialize};
 
@@ -47,6 +49,9 @@ pub(super) struct Replica {
     pub abandoned: Vec<NodeId>,
     /// In group 0, the added groups whose subscription is applied or accepted.
     pub subscribers: Vec<GroupId>,
+    /// The cluster ids under which the group has handled mail.
+    #[serde(default)]
+    pub eras: Vec<ClusterId>,
     pub logs: Vec<LogPositions>,
 }
 
@@ -152,6 +157,7 @@ impl Replica {
             Err(failure) => return Err(describe(&failure)),
         }
         self.subscribers = node.machine().added_groups().collect();
+        self.eras = node.machine().mail().into_iter().flat_map(Mail::eras).collect();
         for accepted in node.core().accepted() {
             if let Some(batch) = node.core().accepted_value(accepted.slot) {
                 self.subscribers.extend(subscriptions_in(batch.value()));

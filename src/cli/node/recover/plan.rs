@@ -61,17 +61,18 @@ pub(super) fn decide(
     all.sort_by_key(|of| of.node);
     let newest = all.iter().map(|of| &of.map).max_by_key(|map| map.version);
     let old = newest.ok_or("there are no inventories")?;
+    let replicas = || all.iter().flat_map(|of| &of.replicas);
+    let was_used = |id| id == old.cluster || replicas().any(|of| of.eras.contains(&id));
     if let Some(pair) = all.windows(2).find(|pair| pair[0].node == pair[1].node) {
         return Err(format!("there are two inventories of node {}", pair[0].node));
     } else if all.iter().any(|of| of.map.cluster != old.cluster) {
         return Err("the inventories belong to different clusters; if a node is recovered \
                     already, use the files that it was given"
             .to_owned());
-    } else if cluster == Some(old.cluster) {
-        return Err("--cluster-id is the old id: leave it out".to_owned());
+    } else if cluster.is_some_and(was_used) {
+        return Err("--cluster-id is an old id: leave it out".to_owned());
     }
     let (mut groups, mut failures) = (Vec::<GroupPlan>::new(), Vec::new());
-    let replicas = || all.iter().flat_map(|of| &of.replicas);
     let subscribers = BTreeSet::from_iter(replicas().flat_map(|of| &of.subscribers).copied());
     let mut known = subscribers.clone();
     known.extend(old.placements().map(|(group, _)| group).chain(replicas().map(|of| of.group)));

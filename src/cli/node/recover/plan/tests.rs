@@ -55,6 +55,16 @@ fn only_a_group_without_a_quorum_is_forced() {
 }
 
 #[test]
+fn no_earlier_cluster_id_may_return() {
+    let mut only = [survivor(1, &[&epoch(1, &[1, 2, 3], &[])])];
+    only[0].replicas[0].eras = vec![ClusterId(6)];
+    assert_eq!(
+        [6, 7, 8].map(|id| decide(&only, Some(ClusterId(id))).is_ok()),
+        [false, false, true]
+    );
+}
+
+#[test]
 fn a_swap_that_may_have_been_chosen_needs_a_quorum_too() {
     let (added, swapped) = (epoch(2, &[1, 2, 3], &[4]), epoch(3, &[2, 3, 4], &[1]));
     let plan = group_of(&[survivor(1, &[&added]), survivor(2, &[&added, &swapped])]);
