@@ -433,9 +433,11 @@ fn list(client: &Client, mut output: Output, json: bool) -> Result<(), CliError>
     output.flush()
 }
 
-/// Asks the cluster to add this node, retrying on a background thread.
+/// Asks the cluster to add this node, retrying on a background thread. `nodes` has the addresses
+/// of this node and of those to ask.
 pub(crate) fn join_in_background(
     identity: &Identity,
+    nodes: Vec<(NodeId, String)>,
     data: &Path,
     join: JoinOptions,
     options: ClientOptions,
@@ -447,7 +449,7 @@ pub(crate) fn join_in_background(
     }
     let attempts = move || {
         for attempt in 0..JOIN_ATTEMPTS_MAX {
-            match try_to_join(&identity, join, options.clone()) {
+            match try_to_join(&identity, &nodes, join, options.clone()) {
                 Ok(()) => {
                     if let Err(error) = File::create(&joined).and_then(|file| file.sync_all()) {
                         warn!(%error, "the next start will ask to join again");
@@ -474,12 +476,13 @@ pub(crate) fn join_in_background(
 
 fn try_to_join(
     identity: &Identity,
+    nodes: &[(NodeId, String)],
     join: JoinOptions,
     options: ClientOptions,
 ) -> Result<(), ClientError> {
-    let targets = identity.members.iter().map(|member| member.address.clone());
-    let client = Client::connect(targets, options)?;
-    let own = client.identify(identity.node, identity.address(), join.role)?;
+    let client = Client::connect(nodes.iter().map(|(_, address)| address.clone()), options)?;
+    let (_, address) = nodes.iter().find(|(node, _)| *node == identity.node).expect("it is listed");
+    let own = client.identify(identity.node, address, join.role)?;
     let steps = match join.replaces {
         Some(old) => MemberChange::steps_to_replace(old, own),
         None => MemberChange::steps_to_add(own),

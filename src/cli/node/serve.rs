@@ -67,20 +67,24 @@ fn must_join(options: &ServeOptions) -> bool {
     !options.placement.join.is_empty() && bootstrap::is_unformatted(&options.data)
 }
 
-/// The nodes and their addresses for the gateways: those of the map, or else the first members.
+/// The addresses of this node and of others, for the node's own clients.
+///
+/// Without a map, only the members at the time of formatting are known before the log is open. A
+/// node that has moved may be a copy, so it omits them: their addresses would lead to the original.
 fn known_nodes(
     options: &ServeOptions,
     identity: &DiskIdentity,
     map: Option<ClusterMap>,
 ) -> Vec<(NodeId, String)> {
-    let mut nodes: Vec<(NodeId, String)> = match map {
-        Some(map) => {
-            let others = map.nodes.into_iter().filter(|node| node.id != identity.node);
-            let own = (identity.node, identity.address().to_owned());
-            others.map(|node| (node.id, node.address)).chain([own]).collect()
-        }
-        None => identity.members.iter().map(|of| (of.node, of.address.clone())).collect(),
+    let own = (identity.node, identity.address().to_owned());
+    let formatted = Vec::from_iter(identity.members.iter().map(|of| (of.node, of.address.clone())));
+    let mut nodes = match map {
+        Some(map) => map.nodes.into_iter().map(|node| (node.id, node.address)).collect(),
+        None if options.addresses.is_empty() && formatted.contains(&own) => formatted,
+        None => options.addresses.iter().map(|of| (of.node, of.address.to_string())).collect(),
     };
+    nodes.retain(|(node, _)| *node != identity.node);
+    nodes.push(own);
     for (node, address) in &mut nodes {
         if let Some(moved) = options.address_of(*node) {
             *address = moved.to_string();
@@ -183,7 +187,7 @@ pub(crate) fn run(
     let of_http = if http.is_empty() { 0 } else { loggos_gateway::CONNECTIONS_MAX };
     let files = FileBudget::claim(&identity, of_http as u64 + of_kafka).map_err(CliError::usage)?;
     let http_connections_max = of_http.min(gateway::connections_within(files.files));
-    let others = nodes.into_iter().filter(|(node, _)| *node != identity.node).map(|(_, at)| at);
+    let others = nodes.iter().filter(|(node, _)| *node != identity.node).map(|(_, at)| at.clone());
     let (pipes, cluster) = (Pipes::default(), identity.founding.as_ref().map(|of| of.cluster));
     let gateways = gateway::start_beside_node(
         http,
@@ -197,6 +201,7 @@ pub(crate) fn run(
     if let Some(join) = options.join {
         membership::join_in_background(
             &identity,
+            nodes,
             &options.data,
             join,
             security.credentials().client_options(),

@@ -10,13 +10,13 @@ use serde_json::{Value, json};
 
 use crate::harness;
 use crate::harness::history::History;
-use crate::harness::http::send;
+use crate::harness::http::{send, wait_until_ready};
 use crate::harness::segments::{
     append, check_records, entry_offsets, flip, segment_numbers, segment_path, segments,
 };
 use crate::harness::{
     Cluster, NodeProcess, TEST_TIMEOUT, check_cluster, free_address, linearizable_readers,
-    read_log, run, wait_for, writer,
+    listen_in_place_of, read_log, run, wait_for, writer,
 };
 
 const SMALL_SEGMENTS: [&str; 2] = ["--segment-bytes", "4194304"];
@@ -127,6 +127,7 @@ fn all_members_move_at_once() {
     let mut cluster = Cluster::start_with(3, &["--groups", "2"], &[]);
     append(&cluster, 0..3);
     (0..3).for_each(|index| cluster.kill_node(index));
+    let former = Vec::from_iter(cluster.nodes.iter().map(listen_in_place_of));
     cluster.nodes.iter_mut().for_each(|node| node.address = free_address());
     let list = cluster.nodes.iter().map(|node| format!("{}={}", node.id, node.address));
     let list = Vec::from_iter(list).join(",");
@@ -139,11 +140,20 @@ fn all_members_move_at_once() {
 
     cluster.nodes.iter().for_each(NodeProcess::terminate);
     cluster.nodes.iter_mut().for_each(|node| assert!(node.wait().success()));
-    (0..3).for_each(|index| cluster.start_node(index));
+    let http = [(); 3].map(|()| free_address());
+    (0..3).for_each(|index| cluster.start_node_with(index, &["--http", &http[index]]));
     append(&cluster, 4..5);
     cluster.wait_until_equal();
     check_records(&cluster, 0, 0..5);
     wait_for("the other group has a leader too", || cluster.nodes[0].status_of_group(1)?.leader);
+
+    // If the nodes were copies, their originals would answer at the former addresses.
+    for (number, address) in http.iter().enumerate() {
+        wait_until_ready(address);
+        let created = send(address, "POST /api/v1/logs", &json!({ "name": format!("{number}") }));
+        assert_eq!(created.status, 201);
+    }
+    assert!(former.iter().all(|listener| listener.accept().is_err()), "a node has dialled one");
 }
 
 #[test]
