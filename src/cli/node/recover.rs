@@ -254,7 +254,8 @@ pub(crate) fn run(args: &RecoverArgs) -> Result<(), CliError> {
     };
     if here.iter().any(was_used) {
         return Err(CliError::usage(
-            "--cluster-id is an old id: use the one that `recover` printed, or leave it out",
+            "--cluster-id is an old id: leave it out on the first survivor's host, and pass the id \
+             that is printed there on the others",
         ));
     }
     for survivor in here.iter_mut().filter(|_| !args.dry_run) {
