@@ -97,7 +97,7 @@ impl Mail {
     ) {
         let Some(coordinator) = &mut self.coordinator else { return };
         let mut context = Context { messages: undelivered, ..at.context(self.postmark.group) };
-        coordinator.begin_era(&mut context);
+        coordinator.begin_era(self.postmark.era, &mut context);
         self.route(context.messages, at);
         let open = at.logs.transactions().open();
         let questions = open.map(|of| (of.home, TransactionMessage::Ask(of.transaction.clone())));

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound::{Excluded, Unbounded};
 
 use imbl::OrdMap;
-use loggos_base::{GroupId, TokenId};
+use loggos_base::{ClusterId, GroupId, TokenId};
 use loggos_protocol::kv::{Encoded, Reader};
 use loggos_protocol::transaction::{
     Claim, Ending, Enlistment, GroupSet, IdReport, KAFKA_PREFIX, Stage, Standing,
@@ -16,6 +16,7 @@ use loggos_protocol::transaction::{
 
 use super::row::Row;
 use super::{Derived, TableEncoding, TransactionLimits, take_table};
+use crate::hash::mix;
 use crate::snapshot::COUNTER_MAX;
 
 /// The most rows that one `Expire` handles, so that a mass expiry does not stall the group.
@@ -410,14 +411,16 @@ impl Coordinator {
     /// Called after `recover`. Any open transaction may have lost records, so none may commit. The
     /// home may also have lost a transaction's beginning, or a raised epoch, so no earlier user of
     /// any id may go on.
-    pub(crate) fn begin_era(&mut self, at: &mut Context) {
+    pub(crate) fn begin_era(&mut self, era: ClusterId, at: &mut Context) {
         self.last_number += ERA_NUMBERS;
         self.pause.backup = None;
         while let Some((_, id)) = self.indexes.0.deadlines.first().cloned() {
             self.time_out(&id, at).expect("only open transactions have deadlines");
         }
+        // A later recovery may begin from the same state, and must not repeat these producers.
+        let salt = mix(mix(self.last_number, era.0 as u64), (era.0 >> 64) as u64);
         for id in Vec::from_iter(self.rows.keys().cloned()) {
-            self.rows[&id].replace_producer(self.last_number);
+            self.rows[&id].replace_producer(salt);
         }
     }
 

@@ -286,6 +286,18 @@ fn a_home_that_has_lost_everything_does_not_mistake_a_new_transaction_for_an_old
 }
 
 #[test]
+fn two_recoveries_from_the_same_state_issue_different_producers() {
+    let mut before = Cluster::new();
+    before.claim("a", None).unwrap();
+    let [first, second] = [2, 3].map(|era| {
+        let mut cluster = Cluster { era, ..before.clone() };
+        cluster.mail(HOME, MailChange::BeginEra(ClusterId(1)));
+        cluster.claim("a", None).unwrap().producer
+    });
+    assert_ne!(first, second);
+}
+
+#[test]
 fn a_pause_postpones_commits_and_notices_when_it_has_lapsed() {
     let mut cluster = Cluster::new();
     let (user, _) = cluster.write("a");
