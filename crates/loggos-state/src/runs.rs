@@ -224,7 +224,11 @@ impl Runs {
             return false;
         }
         let emptied = index..self.index_of(end);
-        let begins_run = relocation.begins_run && self.copies.len() < COPIES_MAX;
+        // An earlier leader's relocation may have copied the same records after this one was built.
+        let is_recopied = relocation.takes_any_run
+            && index > 0
+            && self.copies.get(index).is_some_and(|(_, own)| *own >= self.copies[index - 1].1);
+        let begins_run = (relocation.begins_run || is_recopied) && self.copies.len() < COPIES_MAX;
         if !begins_run && self.extends_previous(index, sweep_slot) {
             self.copies.drain(emptied);
             self.copies[index - 1].0 = end;

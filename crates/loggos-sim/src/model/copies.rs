@@ -58,6 +58,7 @@ impl Copies {
         };
         if counts && from < end {
             let extends = from > kept.start && !copies.begins_run && self.ends[&from];
+            let extends = extends && !(copies.takes_any_run && self.is_recopied(from, kept.start));
             if extends {
                 self.check_extension(from..end.min(end_max), kept.start)?;
             }
@@ -71,10 +72,20 @@ impl Copies {
         Ok(counts)
     }
 
+    fn slot_of_run_ending_at(&self, end: Position, first: Position) -> Slot {
+        let front = self.ends.range(..end).next_back().map_or(first, |(end, _)| *end);
+        self.newest[front.max(first).0 as usize]
+    }
+
+    /// Whether the record at the front of a run has a copy that is as new as the previous run.
+    fn is_recopied(&self, front: Position, first: Position) -> bool {
+        self.was_relocated(front)
+            && self.newest[front.0 as usize] >= self.slot_of_run_ending_at(front, first)
+    }
+
     /// Checks that the earlier copies of these records are older than the run that they extend.
     fn check_extension(&self, records: Range<Position>, first: Position) -> Result<(), String> {
-        let front = self.ends.range(..records.start).next_back().map_or(first, |(end, _)| *end);
-        let run_slot = self.newest[front.max(first).0 as usize];
+        let run_slot = self.slot_of_run_ending_at(records.start, first);
         if (records.start.0..records.end.0).any(|at| self.newest[at as usize] >= run_slot) {
             return Err(format!("one of {records:?} has two copies from slot {run_slot} on"));
         }

@@ -147,6 +147,12 @@ fn survivor_keeps_the_records_of_an_unconfirmed_upload() {
     assert!(coverage.get(Check::TakeoverDrilled) > 0, "{coverage:?}");
 }
 
+/// A new leader copied records that its predecessor's last relocation had just copied.
+#[test]
+fn revived_relocation_leaves_one_copy_in_each_run() {
+    clean(run(91_000_570, &Limits { focus: Some(Focus::Transactions), ..Limits::default() }));
+}
+
 /// The other nodes lost power while one was paused. Their handshakes kept it from redialling them,
 /// and they waited to be dialled.
 #[test]

@@ -108,6 +108,14 @@ fn copies_do_not_extend_a_run_from_before_the_latest_sweep() {
 }
 
 #[test]
+fn records_that_another_leader_has_just_copied_do_not_extend_an_older_run() {
+    let mut log = Fixture::new(20, true);
+    log.runs.copies = vec![(Position(10), Slot(3)), (Position(15), Slot(6))];
+    assert!(log.apply([10, 15, 0]));
+    assert_eq!(log.runs.copies, [(Position(10), Slot(3)), (Position(15), Slot(7))]);
+}
+
+#[test]
 fn log_at_the_limit_on_runs_still_frees_its_oldest_slot() {
     let mut log = Fixture::new(1000, true);
     let is_taken = |end: &u64| {

@@ -262,11 +262,6 @@ impl Compaction {
         if let Some(gaps) = lost.filter(|gaps| gaps.kept(machine.logs()).next().is_none()) {
             self.abandon(gaps.last_slot());
         }
-        if self.proposed == Slot::NONE {
-            // A new leader inherits slots, which may hold its predecessor's last relocation. A
-            // round that overlooked it could copy the same records into a run twice.
-            self.proposed = Slot(next_slot.0 - 1);
-        }
         if now < self.resume_at || machine.applied() < self.proposed {
             return None;
         }
