@@ -70,6 +70,8 @@ struct Inner {
     /// Whether every group is known to have the feature level of transactions.
     has_transactions: AtomicBool,
     idle_ids: IdleIds,
+    /// How many unique numbers this client has drawn.
+    draws: AtomicU64,
 }
 
 impl Inner {
@@ -235,6 +237,7 @@ impl Client {
             reads_uncommitted,
             has_transactions: AtomicBool::new(false),
             idle_ids: IdleIds::default(),
+            draws: AtomicU64::new(0),
         };
         Client { inner: Arc::new(inner), log: LogId(0) }
     }

@@ -241,7 +241,7 @@ async fn begin(home: &Client, groups: GroupSet) -> Result<ClaimedId, Transaction
     {
         return joined.map_err(refused);
     }
-    let random = options.transport.draw_client_nonce();
+    let random = home.draw_unique();
     let timeout_ms = u64::try_from(options.operation_timeout.as_millis()).unwrap_or(u64::MAX);
     let timeout_ms = timeout_ms.saturating_mul(STEPS).clamp(1, TIMEOUT_MS_MAX);
     let claim = Claim { nonce: home.draw_nonce(), timeout_ms, expected: None };

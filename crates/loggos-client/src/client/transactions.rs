@@ -98,9 +98,16 @@ impl Client {
             || self.status().await?.feature_level >= FEATURE_LEVEL)
     }
 
+    /// A new random number. A transport need only tell clients apart, so it may repeat itself.
+    pub(crate) fn draw_unique(&self) -> u128 {
+        let count = self.inner.draws.fetch_add(1, Ordering::Relaxed);
+        let scattered = count.wrapping_mul(0x9e37_79b9_7f4a_7c15);
+        self.inner.options.transport.draw_client_nonce() ^ u128::from(scattered)
+    }
+
     /// A random number that identifies a claim or a pause, and its retries.
     pub(crate) fn draw_nonce(&self) -> u64 {
-        let random = self.for_keys().0.transport.draw_client_nonce();
+        let random = self.draw_unique();
         (random ^ random >> 64) as u64
     }
 
