@@ -279,7 +279,8 @@ impl Client {
             if report.stage != Stage::Open {
                 return Ok(Some(report.stage == Stage::Committed));
             }
-            let ending = Ending { commits: false, number: Some(report.standing.number) };
+            // This raises the epoch, so delayed requests cannot commit an empty transaction later.
+            let ending = Ending { commits: false, number: None };
             let abort = TransactionChange::End(id.to_owned(), report.standing.transactor, ending);
             if home.change_transaction(abort).await? == Err(TransactionRejection::NotOwner) {
                 return Ok(None);

@@ -264,6 +264,27 @@ fn a_client_cannot_choose_the_producer_id_of_another() {
 }
 
 #[test]
+fn delayed_requests_do_not_change_a_reported_outcome() {
+    let cluster = start(1);
+    cluster.client().block_on(async |client| {
+        client.enable_transactions().await.unwrap();
+        let (id, home) = ("native/0/1", client.of_group(GroupId(0)));
+        let change = async |change| home.change_transaction(change).await.unwrap();
+        let claim = Claim { nonce: 1, timeout_ms: 3_600_000, expected: None };
+        let user = change(TransactionChange::Claim(id.into(), claim)).await.unwrap().transactor;
+        let join = TransactionChange::Join(id.into(), user, [GroupId(0)].into_iter().collect());
+        change(join.clone()).await.unwrap();
+        assert_eq!(client.transaction_outcome(id).await.unwrap(), Some(false));
+
+        let end = TransactionChange::End(id.into(), user, Ending { commits: true, number: None });
+        for delayed in [join, end] {
+            change(delayed).await.expect_err("its sender has been fenced");
+        }
+        assert_eq!(client.transaction_outcome(id).await.unwrap(), Some(false));
+    });
+}
+
+#[test]
 fn an_operator_aborts_a_transaction() {
     let cluster = start(1);
     let client = cluster.client();
