@@ -213,8 +213,12 @@ impl Survivor {
         let missing = self.missing();
         let (before, after) = (positions(&reported), positions(&missing));
         let was_relocated = |&(log, position): &(LogId, Position)| {
+            // Only a trim changes an old run. Two runs can have the same slot, and then merge.
             let is_old = |run: KeptRun| {
-                self.runs[&log].iter().any(|old| (old.end, old.slot) == (run.end, run.slot))
+                let mut old_runs = self.runs[&log].iter();
+                old_runs.any(|old| {
+                    old.first <= run.first && KeptRun { first: old.first, ..run } == *old
+                })
             };
             let mut runs = self.lone.node().machine().logs().runs(log);
             runs.find(|run| position < run.end).is_some_and(|run| !run.is_original && !is_old(run))
