@@ -39,12 +39,6 @@ use unequal_disks::UnequalDisks;
 const QUICK_TIMEOUTS: u32 = 3;
 /// The extra median latency allowed for detecting that a write is late.
 const LATENCY_BESIDES: Duration = Duration::from_millis(8);
-/// The extra time allowed for a read, since some reads wait for records that never arrive.
-const READ_BESIDES: Duration = Duration::from_millis(400);
-/// The number of election timeouts after which a replica rejects a read. A client may get up to
-/// `REFUSALS_MAX` such rejections.
-const REFUSED_TIMEOUTS: u32 = 5;
-const REFUSALS_MAX: u32 = 2;
 
 const NAME: &str = "giving way";
 
@@ -273,8 +267,7 @@ fn check_full_disks(
         (operation.invoked >= full_since).then(|| until.since(operation.invoked))
     };
     let longest = operations(cluster).filter(is_linearizable).filter_map(waited).max();
-    let timeouts = 1 + REFUSED_TIMEOUTS * REFUSALS_MAX;
-    let bound = cluster.plan().core.election_timeout * timeouts + READ_BESIDES;
+    let bound = scenario::full_disks_read_bound(cluster.plan());
     if longest.is_none_or(|longest| longest > bound) {
         let text = format!("a read took {longest:?} while no disk had room, over {bound:?}; ");
         return Err(Violation::new(NAME, text + &cluster.describe_nodes()));

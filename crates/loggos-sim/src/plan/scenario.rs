@@ -45,6 +45,12 @@ const FULL_TRANSFERS: u32 = 4;
 const FULL_AFTER_WATCHES: u32 = 4;
 const LOOKS_PER_WATCH: u32 = 8;
 pub(crate) const FULL_LOOKS_MAX: u32 = FULL_AFTER_WATCHES * LOOKS_PER_WATCH;
+/// The extra time allowed for a read, since some reads wait for records that never arrive.
+const READ_BESIDES: Duration = Duration::from_millis(400);
+/// The number of election timeouts after which a replica rejects a read. A client may get up to
+/// `REFUSALS_MAX` such rejections.
+const REFUSED_TIMEOUTS: u32 = 5;
+const REFUSALS_MAX: u32 = 2;
 
 /// In the scenario of a second failure, the longest time for which the replica is away, and for
 /// which it may catch up.
@@ -98,6 +104,11 @@ pub(crate) fn full_disks_watch(plan: &Plan) -> Duration {
 /// The interval between checks of whether all disks are full.
 pub(crate) fn full_disks_look(plan: &Plan) -> Duration {
     full_disks_watch(plan) / LOOKS_PER_WATCH
+}
+
+/// How long a read may take while all disks are full.
+pub(crate) fn full_disks_read_bound(plan: &Plan) -> Duration {
+    plan.core.election_timeout * (1 + REFUSED_TIMEOUTS * REFUSALS_MAX) + READ_BESIDES
 }
 
 /// How soon after the second failure an append is acknowledged.

@@ -426,6 +426,14 @@ fn local_retention_counts_batches_as_sent() {
     expect_clean(32_000_110);
 }
 
+/// A client gave up a read just before a replica with a full disk rejected it, and the read counted
+/// as unanswered.
+#[test]
+fn client_waits_for_the_rejection_of_a_stuck_replica() {
+    let report = clean(run(86_418_364, &Limits::default()));
+    assert_eq!(report.coverage.get(Check::FullDisksChecked), 1);
+}
+
 #[test]
 fn threads_change_nothing() {
     let run = |threads| {

@@ -13,7 +13,7 @@ use loggos_base::{Sequence, SessionId};
 use super::RETRY_PAUSE;
 use crate::parts::fault_class::Fault;
 use crate::parts::time::Time;
-use crate::plan::{Plan, Stream};
+use crate::plan::{Plan, Stream, scenario};
 
 /// The longest pause of a slow reader.
 const READ_PAUSE_MAX: Duration = Duration::from_millis(60);
@@ -38,6 +38,8 @@ pub(super) struct Habits {
     /// Whether to retry reads that were interrupted when another request timed out. With all disks
     /// full, appends may hang but every read must be answered.
     repeats_reads: bool,
+    /// With all disks full, a read must outlast the time after which a stuck replica rejects it.
+    read_timeout_min: Duration,
     manages_logs: bool,
     /// Disabled if there are library clients, which need their logs to exist.
     deletes_logs: bool,
@@ -59,6 +61,7 @@ impl Habits {
             reads_slowly: false,
             abandons: false,
             repeats_reads: false,
+            read_timeout_min: Duration::ZERO,
             manages_logs: false,
             deletes_logs: false,
             trims_logs: false,
@@ -81,6 +84,11 @@ impl Habits {
             reads_slowly: has(Fault::ClientReadsSlowly) && index.is_multiple_of(2),
             abandons: has(Fault::AppendAbandoned) && has_session,
             repeats_reads: has(Fault::AllDisksFull),
+            read_timeout_min: if has(Fault::AllDisksFull) {
+                scenario::full_disks_read_bound(plan)
+            } else {
+                Duration::ZERO
+            },
             manages_logs: has(Fault::LogsManaged),
             deletes_logs: plan.library_clients == 0,
             trims_logs,
@@ -96,6 +104,10 @@ impl Habits {
 
     pub(super) fn repeats_reads(&self) -> bool {
         self.repeats_reads
+    }
+
+    pub(super) fn read_timeout_min(&self) -> Duration {
+        self.read_timeout_min
     }
 
     pub(super) fn rng(&mut self) -> &mut Rng {

@@ -178,8 +178,12 @@ impl SimClient {
             }
             Kind::Tail { level, .. } => link.protocol.tail(tag, log, *level),
         };
+        let timeout = match operation.kind {
+            Kind::Append { .. } => self.workload.timeout,
+            _ => self.workload.timeout.max(self.habits.read_timeout_min()),
+        };
         match sent {
-            Ok(_) => self.slots[slot].deadline = Some(context.now + self.workload.timeout),
+            Ok(_) => self.slots[slot].deadline = Some(context.now + timeout),
             Err((_, error)) => {
                 self.complaint.get_or_insert(format!("a request is not taken: {error}"));
             }
