@@ -16,16 +16,10 @@ pub enum Error {
     Failed(String),
     /// A system call failed: exit 1.
     #[error("{what}: {source}")]
-    System {
-        what: String,
-        source: io::Error,
-    },
+    System { what: String, source: io::Error },
     /// A file does not hold what it should: exit 1.
     #[error("{file}: {why}")]
-    Content {
-        file: String,
-        why: String,
-    },
+    Content { file: String, why: String },
     /// The user wants to stop: exit 130.
     #[error("interrupted")]
     Interrupted,
