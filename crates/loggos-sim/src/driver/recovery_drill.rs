@@ -213,7 +213,8 @@ impl Survivor {
         let missing = self.missing();
         let (before, after) = (positions(&reported), positions(&missing));
         let was_relocated = |&(log, position): &(LogId, Position)| {
-            // Only a trim changes an old run. Two runs can have the same slot, and then merge.
+            // An old run can only lose its front: to a trim, the tier or a relocation. Two runs can
+            // have the same slot, and then merge.
             let is_old = |run: KeptRun| {
                 let mut old_runs = self.runs[&log].iter();
                 old_runs.any(|old| {

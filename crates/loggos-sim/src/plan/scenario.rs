@@ -47,9 +47,10 @@ const LOOKS_PER_WATCH: u32 = 8;
 pub(crate) const FULL_LOOKS_MAX: u32 = FULL_AFTER_WATCHES * LOOKS_PER_WATCH;
 /// The extra time allowed for a read, since some reads wait for records that never arrive.
 const READ_BESIDES: Duration = Duration::from_millis(400);
-/// The number of election timeouts after which a replica rejects a read. A client may get up to
-/// `REFUSALS_MAX` such rejections.
-const REFUSED_TIMEOUTS: u32 = 5;
+/// The number of election timeouts after which a replica rejects a linearizable read
+/// (`paxos/reads/read_index.rs`).
+pub(crate) const READ_TIMEOUTS: u32 = 5;
+/// How many such rejections a client may get.
 const REFUSALS_MAX: u32 = 2;
 
 /// In the scenario of a second failure, the longest time for which the replica is away, and for
@@ -108,7 +109,7 @@ pub(crate) fn full_disks_look(plan: &Plan) -> Duration {
 
 /// How long a read may take while all disks are full.
 pub(crate) fn full_disks_read_bound(plan: &Plan) -> Duration {
-    plan.core.election_timeout * (1 + REFUSED_TIMEOUTS * REFUSALS_MAX) + READ_BESIDES
+    plan.core.election_timeout * (1 + READ_TIMEOUTS * REFUSALS_MAX) + READ_BESIDES
 }
 
 /// How soon after the second failure an append is acknowledged.

@@ -35,11 +35,10 @@ pub(super) struct Habits {
     compression: Compression,
     reads_slowly: bool,
     abandons: bool,
-    /// Whether to retry reads that were interrupted when another request timed out. With all disks
-    /// full, appends may hang but every read must be answered.
-    repeats_reads: bool,
-    /// With all disks full, a read must outlast the time after which a stuck replica rejects it.
-    read_timeout_min: Duration,
+    /// Set if all disks fill up. Appends may then hang, but every read must be answered. The client
+    /// therefore waits at least this long, so that a stuck replica has time to reject the read, and
+    /// retries reads that were interrupted when another request timed out.
+    read_timeout_min: Option<Duration>,
     manages_logs: bool,
     /// Disabled if there are library clients, which need their logs to exist.
     deletes_logs: bool,
@@ -60,8 +59,7 @@ impl Habits {
             compression: Compression::None,
             reads_slowly: false,
             abandons: false,
-            repeats_reads: false,
-            read_timeout_min: Duration::ZERO,
+            read_timeout_min: None,
             manages_logs: false,
             deletes_logs: false,
             trims_logs: false,
@@ -83,12 +81,8 @@ impl Habits {
             rng: Rng::new(Stream::Habits.seed(plan.seed, index)),
             reads_slowly: has(Fault::ClientReadsSlowly) && index.is_multiple_of(2),
             abandons: has(Fault::AppendAbandoned) && has_session,
-            repeats_reads: has(Fault::AllDisksFull),
-            read_timeout_min: if has(Fault::AllDisksFull) {
-                scenario::full_disks_read_bound(plan)
-            } else {
-                Duration::ZERO
-            },
+            read_timeout_min: has(Fault::AllDisksFull)
+                .then(|| scenario::full_disks_read_bound(plan)),
             manages_logs: has(Fault::LogsManaged),
             deletes_logs: plan.library_clients == 0,
             trims_logs,
@@ -103,11 +97,11 @@ impl Habits {
     }
 
     pub(super) fn repeats_reads(&self) -> bool {
-        self.repeats_reads
+        self.read_timeout_min.is_some()
     }
 
     pub(super) fn read_timeout_min(&self) -> Duration {
-        self.read_timeout_min
+        self.read_timeout_min.unwrap_or_default()
     }
 
     pub(super) fn rng(&mut self) -> &mut Rng {

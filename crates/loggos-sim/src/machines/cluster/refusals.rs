@@ -24,13 +24,11 @@ use crate::parts::fault_class::Fault;
 use crate::parts::history::{ObservedReply, Request};
 use crate::parts::time::Time;
 use crate::plan::Plan;
+use crate::plan::scenario::READ_TIMEOUTS;
 
 /// Far more than a disk read and a send take.
 pub(super) const PUSH_MAX: Duration = Duration::from_secs(3);
 
-/// The number of election timeouts after which a node fails a linearizable read
-/// (`paxos/reads/read_index.rs`).
-const READ_TIMEOUTS: u32 = 5;
 /// A generous allowance for a client's longest long poll (300 ms) and the round trip.
 const READ_BESIDES: Duration = Duration::from_millis(800);
 
