@@ -19,6 +19,7 @@ use std::time::Duration;
 use loggos_base::{Instant, Slot};
 
 use super::fetch_pace::FetchPace;
+use super::fetch_patience::FetchPatience;
 use crate::Value;
 use crate::durability::acceptor::Acceptor;
 use crate::fingerprint::StateFingerprint;
@@ -42,6 +43,8 @@ struct Fetch {
     peer: usize,
     /// The last slot asked for.
     last: Slot,
+    /// When the peer's last value arrived, or when the peer was asked if none has.
+    waiting_since: Instant,
     deadline: Instant,
     /// Whether any of the requested slots has arrived.
     has_progressed: bool,
@@ -62,6 +65,7 @@ pub(crate) struct CatchUp {
     withheld: (Slot, u32),
     /// Set while fetches must leave room for other traffic.
     pace: Option<FetchPace>,
+    patience: FetchPatience,
 }
 
 impl CatchUp {
@@ -74,10 +78,11 @@ impl CatchUp {
         self.pace = is_paced.then(|| self.pace.take().unwrap_or_default());
     }
 
-    /// A paced fetch is repeated only after a long silence. Its slots are probably still queued,
-    /// and the peer would send them again.
-    fn timeout(&self, usual: Duration, config: &Config) -> Duration {
-        if self.pace.is_some() { usual.max(config.election_timeout) } else { usual }
+    /// When to repeat a fetch. A replica that is paced, or whose values arrive slowly, waits longer
+    /// than `usual`: its slots are probably still queued, and the peer would send them again.
+    fn retry_at(&self, usual: Duration, view: &GroupView) -> Instant {
+        let paced = self.pace.as_ref().map_or(Duration::ZERO, |_| view.config().election_timeout);
+        view.now() + usual.max(paced).max(self.patience.at(view.now()))
     }
 
     /// Fetches missing chosen slots, unless a fetch is outstanding. Asks `prefer` if it has them.
@@ -123,10 +128,14 @@ impl CatchUp {
             last = Slot(chosen.0 + pace.next(view.now(), known, chosen.distance_to(last)));
         }
         let doublings = unanswered.min(TIMEOUT_DOUBLINGS_MAX);
-        let deadline = view.now()
-            + self.timeout(view.config().resend_timeout * (1 << doublings), view.config());
-        let (has_progressed, unanswered) = (false, unanswered + 1);
-        self.fetch = Some(Fetch { peer, last, deadline, has_progressed, unanswered });
+        self.fetch = Some(Fetch {
+            peer,
+            last,
+            waiting_since: view.now(),
+            deadline: self.retry_at(view.config().resend_timeout * (1 << doublings), view),
+            has_progressed: false,
+            unanswered: unanswered + 1,
+        });
         view.send(peer, Message::Fetch { first, last }, fx);
     }
 
@@ -170,13 +179,21 @@ impl CatchUp {
         view: &GroupView,
         fx: &mut Effects<V>,
     ) {
-        // The peer may send only part of the range, so use a shorter timeout than for its first
-        // reply before requesting the rest.
-        let silence = view.config().heartbeat_interval.min(view.config().resend_timeout);
-        let silence = self.timeout(silence, view.config());
-        if let Some(fetch) = self.fetch.as_mut().filter(|fetch| fetch.peer == peer) {
-            (fetch.has_progressed, fetch.unanswered) = (true, 0);
-            fetch.deadline = view.now() + silence;
+        if let Some(fetch) = self.fetch.take_if(|fetch| fetch.peer == peer) {
+            let (now, config) = (view.now(), view.config());
+            let timeout_max = config.resend_timeout * (1 << TIMEOUT_DOUBLINGS_MAX);
+            self.patience.note_wait(now, now.since(fetch.waiting_since), timeout_max);
+            // The peer may send only part of the range, so use a shorter timeout than for its first
+            // reply before requesting the rest.
+            let deadline =
+                self.retry_at(config.heartbeat_interval.min(config.resend_timeout), view);
+            self.fetch = Some(Fetch {
+                waiting_since: now,
+                deadline,
+                has_progressed: true,
+                unanswered: 0,
+                ..fetch
+            });
         }
         self.note_chosen(acceptor.chosen());
         self.ask_for_more(acceptor, view, fx);
@@ -256,7 +273,12 @@ impl CatchUp {
             self.withheld = (wanted, self.times_withheld(wanted) + 1);
         }
         if fetch.has_progressed || self.find_snapshot_source(wanted, view).is_some() {
-            return self.start(Some(fetch.peer), acceptor, view, fx);
+            self.start(Some(fetch.peer), acceptor, view, fx);
+            // The next value may have been on its way all along, so its wait includes the silence.
+            if let Some(retry) = self.fetch.as_mut().filter(|retry| retry.peer == fetch.peer) {
+                retry.waiting_since = fetch.waiting_since;
+            }
+            return;
         }
         // The peer may be unable to read its log, so try the next one. Any peer may have the slot
         // without having reported it, since a follower hears only the leader's watermark.
@@ -318,11 +340,13 @@ fn learnt_bytes_max(config: &Config) -> usize {
 
 impl StateFingerprint for CatchUp {
     fn hash_state<H: Hasher>(&self, hasher: &mut H) {
-        let CatchUp { fetch, learnt_size: _, snapshot_source, withheld, pace: _ } = self;
+        let CatchUp { fetch, learnt_size: _, snapshot_source, withheld, pace: _, patience: _ } =
+            self;
         (snapshot_source, withheld).hash(hasher);
         fetch.is_some().hash(hasher);
         if let Some(fetch) = fetch {
-            let Fetch { peer, last, deadline: _, has_progressed, unanswered } = fetch;
+            let Fetch { peer, last, waiting_since: _, deadline: _, has_progressed, unanswered } =
+                fetch;
             (peer, last, has_progressed, unanswered).hash(hasher);
         }
     }
@@ -376,6 +400,43 @@ mod tests {
             catch_up.tick(&acceptor, &view, &mut CoreCounters::default(), &mut fx);
         }
         assert_eq!(catch_up.snapshot_source(), Some(1));
+    }
+
+    /// How often a replica repeats its fetch while values arrive after these waits.
+    fn retries_during(waits: &[Duration]) -> u64 {
+        let (mut view, acceptor) = behind_two_peers(&[1, 2]);
+        let (mut catch_up, mut fx) = (CatchUp::default(), Vec::new());
+        let mut counters = CoreCounters::default();
+        catch_up.start(Some(1), &acceptor, &view, &mut fx);
+        for wait in waits {
+            let arrival = view.now() + *wait;
+            while let Some(deadline) = catch_up.deadline().filter(|deadline| *deadline < arrival) {
+                view.advance_clock(deadline);
+                catch_up.tick(&acceptor, &view, &mut counters, &mut fx);
+            }
+            view.advance_clock(arrival);
+            catch_up.note_answer(1, &acceptor, &view, &mut fx);
+        }
+        counters.fetches_expired
+    }
+
+    /// Each repeated fetch makes the peer send the rest of the range again.
+    #[test]
+    fn slow_values_are_not_fetched_again_and_again() {
+        let [quick, late, slow] = [1, 55, 400].map(Duration::from_millis);
+        assert_eq!(retries_during(&[slow; 16]), 0);
+        assert_eq!(retries_during(&[quick, late].repeat(8)), 1);
+        assert_eq!(retries_during(&[quick, quick, quick, slow].repeat(4)), 1);
+    }
+
+    #[test]
+    fn rest_of_a_quick_reply_is_requested_after_a_heartbeat_interval() {
+        let (mut view, acceptor) = behind_two_peers(&[1, 2]);
+        let (mut catch_up, mut fx) = (CatchUp::default(), Vec::new());
+        catch_up.start(Some(1), &acceptor, &view, &mut fx);
+        view.advance_clock(view.now() + Duration::from_millis(1));
+        catch_up.note_answer(1, &acceptor, &view, &mut fx);
+        assert_eq!(catch_up.deadline(), Some(view.now() + view.config().heartbeat_interval));
     }
 
     /// A silent member must not be asked first, even if it was far ahead: each fetch would time

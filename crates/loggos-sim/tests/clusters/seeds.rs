@@ -434,6 +434,12 @@ fn client_waits_for_the_rejection_of_a_stuck_replica() {
     assert_eq!(report.coverage.get(Check::FullDisksChecked), 1);
 }
 
+/// A follower on a slow link repeated its fetch after every value, and duplicates filled the link.
+#[test]
+fn follower_on_a_slow_link_catches_up() {
+    clean(run(86_419_036, &Limits::default()));
+}
+
 #[test]
 fn threads_change_nothing() {
     let run = |threads| {
