@@ -231,6 +231,11 @@ impl<V: Value> Recovery<V> {
         self.progress_at = now;
     }
 
+    /// Whether the chosen prefix is complete, so that only accepted values can be missing.
+    pub(crate) fn has_prefix(&self, acceptor: &Acceptor<V>) -> bool {
+        acceptor.chosen() >= self.target
+    }
+
     pub(crate) fn is_stuck(&self, view: &GroupView) -> bool {
         let timeout = view.config().election_timeout * STUCK_TIMEOUTS;
         view.now().since(self.progress_at) >= timeout
@@ -244,7 +249,7 @@ impl<V: Value> Recovery<V> {
     pub(crate) fn needs(&mut self, acceptor: &Acceptor<V>) -> Needs<V> {
         let chosen = acceptor.chosen();
         self.reports.slots = self.reports.slots.split_off(&chosen.next());
-        if chosen < self.target {
+        if !self.has_prefix(acceptor) {
             return Needs::ChosenPrefix;
         }
         let mut rest = self.reports.slots.range(self.lacking_from..);
@@ -274,9 +279,10 @@ impl<V: Value> Recovery<V> {
                 break;
             }
             inflight_count += 1;
-            let is_awaited = report
-                .asked_at
-                .is_some_and(|asked_at| view.now().since(asked_at) < view.config().resend_timeout);
+            // While other values arrive, this one may be queued behind them.
+            let is_awaited = report.asked_at.is_some_and(|asked_at| {
+                view.now().since(asked_at.max(self.progress_at)) < view.config().resend_timeout
+            });
             if is_awaited {
                 continue;
             }
@@ -334,6 +340,7 @@ mod tests {
     use loggos_base::NodeId;
 
     use super::*;
+    use crate::interface::config::Config;
     use crate::testkit::Text;
 
     fn ballot(round: u64) -> Ballot {
@@ -359,6 +366,24 @@ mod tests {
         assert_eq!(reports.take_value(Slot(2), own(4, "own")), Some(Text::new("own")));
         assert_eq!(reports.take_value(Slot(3), own(1, "own")), Some(Text::new("own")));
         assert_eq!(reports.take_value(Slot(4), None), None, "nothing can have been chosen there");
+    }
+
+    #[test]
+    fn values_are_requested_again_only_after_a_silence() {
+        let members = [1, 2, 3].map(NodeId);
+        let mut view = GroupView::new(Config::new(members[0], members.to_vec()), Instant(1));
+        let acceptor = Acceptor::new(Ballot::NONE, Slot::NONE, Vec::new());
+        let mut reports = Reports::<Text>::default();
+        reports.merge(1, &[accepted(1, 1, "one"), accepted(2, 1, "two")]);
+        let mut recovery = Recovery::new(ballot(2), Slot::NONE, reports, &view);
+        let (timeout, mut counters) = (view.config().resend_timeout, CoreCounters::default());
+        assert_eq!(recovery.next_fetches(&acceptor, &view, &mut counters).len(), 2);
+
+        view.advance_clock(view.now() + timeout);
+        recovery.add_value(Slot(1), ballot(1), Text::new("one"), view.now());
+        assert_eq!(recovery.next_fetches(&acceptor, &view, &mut counters), []);
+        view.advance_clock(view.now() + timeout);
+        assert_eq!(recovery.next_fetches(&acceptor, &view, &mut counters), [(1, Slot(2))]);
     }
 
     #[test]

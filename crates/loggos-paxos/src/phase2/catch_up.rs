@@ -43,8 +43,6 @@ struct Fetch {
     peer: usize,
     /// The last slot asked for.
     last: Slot,
-    /// When the peer's last value arrived, or when the peer was asked if none has.
-    waiting_since: Instant,
     deadline: Instant,
     /// Whether any of the requested slots has arrived.
     has_progressed: bool,
@@ -82,7 +80,7 @@ impl CatchUp {
     /// than `usual`: its slots are probably still queued, and the peer would send them again.
     fn retry_at(&self, usual: Duration, view: &GroupView) -> Instant {
         let paced = self.pace.as_ref().map_or(Duration::ZERO, |_| view.config().election_timeout);
-        view.now() + usual.max(paced).max(self.patience.at(view.now()))
+        self.patience.deadline(view.now(), usual.max(paced))
     }
 
     /// Fetches missing chosen slots, unless a fetch is outstanding. Asks `prefer` if it has them.
@@ -128,14 +126,10 @@ impl CatchUp {
             last = Slot(chosen.0 + pace.next(view.now(), known, chosen.distance_to(last)));
         }
         let doublings = unanswered.min(TIMEOUT_DOUBLINGS_MAX);
-        self.fetch = Some(Fetch {
-            peer,
-            last,
-            waiting_since: view.now(),
-            deadline: self.retry_at(view.config().resend_timeout * (1 << doublings), view),
-            has_progressed: false,
-            unanswered: unanswered + 1,
-        });
+        let deadline = self.retry_at(view.config().resend_timeout * (1 << doublings), view);
+        let (has_progressed, unanswered) = (false, unanswered + 1);
+        self.fetch = Some(Fetch { peer, last, deadline, has_progressed, unanswered });
+        self.patience.begin_wait(view.now());
         view.send(peer, Message::Fetch { first, last }, fx);
     }
 
@@ -180,20 +174,13 @@ impl CatchUp {
         fx: &mut Effects<V>,
     ) {
         if let Some(fetch) = self.fetch.take_if(|fetch| fetch.peer == peer) {
-            let (now, config) = (view.now(), view.config());
-            let timeout_max = config.resend_timeout * (1 << TIMEOUT_DOUBLINGS_MAX);
-            self.patience.note_wait(now, now.since(fetch.waiting_since), timeout_max);
+            let config = view.config();
+            self.patience.note_value(view.now(), config.resend_timeout);
             // The peer may send only part of the range, so use a shorter timeout than for its first
             // reply before requesting the rest.
             let deadline =
                 self.retry_at(config.heartbeat_interval.min(config.resend_timeout), view);
-            self.fetch = Some(Fetch {
-                waiting_since: now,
-                deadline,
-                has_progressed: true,
-                unanswered: 0,
-                ..fetch
-            });
+            self.fetch = Some(Fetch { deadline, has_progressed: true, unanswered: 0, ..fetch });
         }
         self.note_chosen(acceptor.chosen());
         self.ask_for_more(acceptor, view, fx);
@@ -227,6 +214,14 @@ impl CatchUp {
 
     pub(crate) fn cancel(&mut self) {
         self.fetch = None;
+    }
+
+    /// Makes the outstanding fetch overdue, however slowly earlier values arrived. Called when a
+    /// campaign has failed for lack of values, so that the next one does not wait for the same peer.
+    pub(crate) fn stop_waiting(&mut self, now: Instant) {
+        self.patience = FetchPatience::default();
+        self.patience.begin_wait(now);
+        self.fetch.iter_mut().for_each(|fetch| fetch.deadline = now);
     }
 
     /// Stops relying on this peer for a fetch or a snapshot, for example after a disconnect.
@@ -273,11 +268,10 @@ impl CatchUp {
             self.withheld = (wanted, self.times_withheld(wanted) + 1);
         }
         if fetch.has_progressed || self.find_snapshot_source(wanted, view).is_some() {
+            let earlier_wait = self.patience.clone();
             self.start(Some(fetch.peer), acceptor, view, fx);
-            // The next value may have been on its way all along, so its wait includes the silence.
-            if let Some(retry) = self.fetch.as_mut().filter(|retry| retry.peer == fetch.peer) {
-                retry.waiting_since = fetch.waiting_since;
-            }
+            // This repeats the request, so the wait goes on. Any later request begins a new one.
+            self.patience = earlier_wait;
             return;
         }
         // The peer may be unable to read its log, so try the next one. Any peer may have the slot
@@ -345,8 +339,7 @@ impl StateFingerprint for CatchUp {
         (snapshot_source, withheld).hash(hasher);
         fetch.is_some().hash(hasher);
         if let Some(fetch) = fetch {
-            let Fetch { peer, last, waiting_since: _, deadline: _, has_progressed, unanswered } =
-                fetch;
+            let Fetch { peer, last, deadline: _, has_progressed, unanswered } = fetch;
             (peer, last, has_progressed, unanswered).hash(hasher);
         }
     }
@@ -427,6 +420,20 @@ mod tests {
         assert_eq!(retries_during(&[slow; 16]), 0);
         assert_eq!(retries_during(&[quick, late].repeat(8)), 1);
         assert_eq!(retries_during(&[quick, quick, quick, slow].repeat(4)), 1);
+    }
+
+    /// The peer stops after one slow value. A candidate cannot afford the long wait that follows.
+    #[test]
+    fn failed_campaign_ends_a_long_wait() {
+        let (mut view, acceptor) = behind_two_peers(&[1, 2]);
+        let (mut catch_up, mut fx) = (CatchUp::default(), Vec::new());
+        catch_up.start(Some(1), &acceptor, &view, &mut fx);
+        view.advance_clock(view.now() + Duration::from_secs(2));
+        catch_up.note_answer(1, &acceptor, &view, &mut fx);
+        assert_eq!(catch_up.deadline(), Some(view.now() + Duration::from_secs(4)));
+        catch_up.stop_waiting(view.now());
+        catch_up.tick(&acceptor, &view, &mut CoreCounters::default(), &mut fx);
+        assert_eq!(catch_up.deadline(), Some(view.now() + view.config().resend_timeout));
     }
 
     #[test]

@@ -11,25 +11,41 @@ use loggos_base::Instant;
 /// A replica waits this many times as long as recent values took.
 const MARGIN: u32 = 2;
 
+/// The estimate is at most this many times the caller's usual timeout.
+const TIMEOUTS_MAX: u32 = 8;
+
 /// The estimate shrinks by one part in this many of the time that passes. It therefore outlasts a
 /// run of small values between two large ones, but not a stall that is long over.
 const DECAY: u32 = 8;
 
+/// Measures the waits for fetched values, and extends timeouts accordingly.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct FetchPatience {
+pub struct FetchPatience {
+    waiting_since: Instant,
     estimate: Duration,
     estimated_at: Instant,
 }
 
 impl FetchPatience {
-    /// Records that a value has arrived after `waited`. The estimate never exceeds `max`.
-    pub(crate) fn note_wait(&mut self, now: Instant, waited: Duration, max: Duration) {
-        self.estimate = self.at(now).max(waited * MARGIN).min(max);
-        self.estimated_at = now;
+    /// Called for a new request. A repeated request continues the earlier wait, because the value
+    /// may have been on its way all along.
+    pub fn begin_wait(&mut self, now: Instant) {
+        self.waiting_since = now;
     }
 
-    /// How long the next value may take.
-    pub(crate) fn at(&self, now: Instant) -> Duration {
+    /// Called when a value arrives, even a duplicate. `timeout` is the usual time for a reply.
+    pub fn note_value(&mut self, now: Instant, timeout: Duration) {
+        let needed = now.since(self.waiting_since) * MARGIN;
+        let estimate = self.estimate(now).max(needed).min(timeout * TIMEOUTS_MAX);
+        *self = FetchPatience { waiting_since: now, estimate, estimated_at: now };
+    }
+
+    /// When to ask again: after `timeout`, or later if recent values took long.
+    pub fn deadline(&self, now: Instant, timeout: Duration) -> Instant {
+        now + timeout.max(self.estimate(now))
+    }
+
+    fn estimate(&self, now: Instant) -> Duration {
         self.estimate.saturating_sub(now.since(self.estimated_at) / DECAY)
     }
 }
@@ -38,15 +54,20 @@ impl FetchPatience {
 mod tests {
     use super::*;
 
-    const SECOND: Duration = Duration::from_secs(1);
+    const TIMEOUT: Duration = Duration::from_millis(500);
+
+    fn second(number: u64) -> Instant {
+        Instant(0) + Duration::from_secs(number)
+    }
 
     #[test]
     fn long_wait_is_capped_and_then_forgotten() {
-        let (mut patience, start) = (FetchPatience::default(), Instant(0) + SECOND * 60);
-        patience.note_wait(start, SECOND * 60, SECOND * 4);
-        assert_eq!(patience.at(start), SECOND * 4);
-        patience.note_wait(start + SECOND * 8, Duration::ZERO, SECOND * 4);
-        assert_eq!(patience.at(start + SECOND * 8), SECOND * 3);
-        assert_eq!(patience.at(start + SECOND * 32), Duration::ZERO);
+        let mut patience = FetchPatience::default();
+        patience.note_value(second(60), TIMEOUT);
+        assert_eq!(patience.deadline(second(60), TIMEOUT), second(64));
+        patience.begin_wait(second(68));
+        patience.note_value(second(68), TIMEOUT);
+        assert_eq!(patience.deadline(second(68), TIMEOUT), second(71));
+        assert_eq!(patience.deadline(second(92), TIMEOUT), second(92) + TIMEOUT);
     }
 }

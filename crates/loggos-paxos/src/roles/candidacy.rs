@@ -309,7 +309,10 @@ impl<V: Value> Candidacy<V> {
             return Outcome::Open;
         }
         let is_stuck = recovery.is_stuck(&replica.view);
-        replica.counters.recovery_stuck += u64::from(is_stuck);
+        if is_stuck {
+            replica.counters.recovery_stuck += 1;
+            replica.catch_up.stop_waiting(replica.view.now());
+        }
         if is_stuck || !replica.view.has_quorum_contact() || replica.is_disk_stalled() {
             return Outcome::Lost;
         }

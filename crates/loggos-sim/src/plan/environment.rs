@@ -202,8 +202,8 @@ impl LimitsPlan {
         set(&mut core.recovery_fetches_max, rng, &[1, 1, 4]);
         set(&mut core.waiting_reads_max, rng, &[1, 2, 16]);
         set(&mut core.failed_transfers_max, rng, &[0, 1, 3]);
-        // A replica that asks for more than it gets waits a heartbeat interval before it asks
-        // again. At a thousand missing slots that would take a minute.
+        // A replica that asks for more than it gets waits at least a heartbeat interval before it
+        // asks again. At a thousand missing slots that would take minutes.
         core.fetch_slots_max = core.fetch_slots_max.min(core.fetch_answer_slots_max);
     }
 }
