@@ -1,14 +1,15 @@
-//! Writers that offer far more than the links between the nodes carry.
+//! Links between the nodes that carry far less than writers offer, or than a member has missed.
 
 use std::cell::Cell;
 use std::time::Duration;
 
 use futures_util::future::{join, join_all};
 use loggos_client::blocking::Client;
-use loggos_client::{AppendError, ClientOptions, LogConfig};
+use loggos_client::{AppendError, ClientOptions, LogConfig, Position};
 
 use crate::harness::proxy::Proxies;
-use crate::harness::{Cluster, secure};
+use crate::harness::segments::{append, check_records, record};
+use crate::harness::{Cluster, secure, wait_for};
 
 /// With these flags, a busy test machine does not cause elections.
 const PATIENT: [&str; 2] = ["--election-timeout", "1000"];
@@ -68,6 +69,36 @@ fn a_value_that_travels_for_several_election_timeouts_causes_no_election() {
     let before = ballots();
     cluster.client().append(&[vec![7; 1_000_000]]).unwrap();
     assert_eq!(ballots(), before);
+}
+
+/// Each record takes about twice the usual timeout of a request.
+#[test]
+fn slow_records_after_a_snapshot_are_not_fetched_again_and_again() {
+    let flags = ["--held-bytes", "0"];
+    let (mut cluster, proxies) =
+        Proxies::start_formatted(3, &["--segment-bytes", "4194304"], &flags);
+    append(&cluster, 0..1);
+    let missed = cluster.wait_until_equal() + 1;
+    cluster.kill_node(2);
+    append(&cluster, 1..48);
+    cluster.client().trim(Position(40), None).unwrap();
+    for index in 0..2 {
+        wait_for("it trims its log", || {
+            (cluster.nodes[index].status()?.trimmed > missed).then_some(())
+        });
+        // A restarted leader no longer has the proposals that it would send without being asked.
+        cluster.kill_node(index);
+        proxies.start_node(&mut cluster, index, &flags);
+    }
+    cluster.wait_for_leader();
+
+    proxies.limit_peers(600_000);
+    let before = proxies.bytes_between_peers();
+    proxies.start_node(&mut cluster, 2, &flags);
+    cluster.nodes[2].wait_for_log("has fetched all of its missing records");
+    let (sent, needed) = (proxies.bytes_between_peers() - before, 8 * record(0).len());
+    assert!((needed..2 * needed).contains(&sent), "{sent} bytes were sent for {needed}");
+    check_records(&cluster, 2, 40..48);
 }
 
 #[test]

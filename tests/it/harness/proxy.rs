@@ -34,6 +34,7 @@ pub(crate) struct Proxies {
     /// The id of the node that cannot reach its peers, or 0.
     isolated: Arc<AtomicU16>,
     bytes_to_clients: Arc<AtomicUsize>,
+    bytes_between_peers: Arc<AtomicUsize>,
     flows: Arc<Mutex<Vec<Flow>>>,
 }
 
@@ -99,6 +100,11 @@ impl Proxies {
         self.bytes_to_clients.load(Ordering::Relaxed)
     }
 
+    /// How many bytes the nodes have sent to each other through the proxies.
+    pub(crate) fn bytes_between_peers(&self) -> usize {
+        self.bytes_between_peers.load(Ordering::Relaxed)
+    }
+
     /// From now on, each connection between two nodes carries at most this much.
     pub(crate) fn limit_peers(&self, bytes_per_s: u32) {
         self.byte_ns.store(1_000_000_000 / bytes_per_s, Ordering::Relaxed);
@@ -151,7 +157,13 @@ impl Proxies {
                 (dead.clone(), from.is_none().then(|| self.bytes_to_clients.clone()));
             std::thread::spawn(move || pump(far, near, &dead, None, sent.as_deref()));
         }
-        pump(near, far, &dead, from.map(|_| &*self.byte_ns), None);
+        pump(
+            near,
+            far,
+            &dead,
+            from.map(|_| &*self.byte_ns),
+            from.map(|_| &*self.bytes_between_peers),
+        );
     }
 
     /// Makes every flow between nodes that stands die, for which `which` holds: told who dialled,

@@ -13,7 +13,7 @@ use std::time::Duration;
 use loggos_base::limits::MIB;
 use loggos_base::{Ballot, Batch, Instant, NodeId, Slot, SlotLayout};
 use loggos_log::{AppendId, Entry, Log, decode_layout, layout_bytes_max};
-use loggos_paxos::{Message, SnapshotMessage};
+use loggos_paxos::{FetchPatience, Message, SnapshotMessage};
 use loggos_state::stated_counts;
 use tracing::{debug, info};
 
@@ -45,6 +45,7 @@ struct Asked {
 #[derive(Debug)]
 pub(crate) struct Backfill {
     answer_timeout: Duration,
+    patience: FetchPatience,
     /// The peer that is asked, or was asked last.
     source: Option<NodeId>,
     asked: Option<Asked>,
@@ -52,7 +53,8 @@ pub(crate) struct Backfill {
     layout: Option<(Slot, Rc<SlotLayout>)>,
     /// The last append that is not yet durable. The next request waits for it.
     unwritten: Option<AppendId>,
-    /// The size of the last fetched value, used to estimate how many slots to request.
+    /// The size of the last fetched value, used to estimate how many slots to request. The first
+    /// request is for one slot, because nothing is known about the sizes or the link yet.
     typical_bytes: usize,
     /// The number of consecutive requests that failed to deliver a slot.
     attempts: usize,
@@ -73,11 +75,12 @@ impl Backfill {
     pub(crate) fn new(answer_timeout: Duration, gaps: Option<Gaps>) -> Backfill {
         Backfill {
             answer_timeout,
+            patience: FetchPatience::default(),
             source: None,
             asked: None,
             layout: None,
             unwritten: None,
-            typical_bytes: 0,
+            typical_bytes: FETCH_BYTES,
             attempts: 0,
             from: Slot::NONE,
             pause_until: None,
@@ -149,9 +152,9 @@ impl Backfill {
                 }
             }
             None if self.unwritten.is_some() || !log.takes_missing_entry() => return,
-            None => {}
+            None => self.patience.begin_wait(now),
         }
-        let deadline = now + self.answer_timeout;
+        let deadline = self.patience.deadline(now, self.answer_timeout);
         let source = self.source.filter(|source| peers.is_connected(*source));
         self.source = source.or_else(|| peers.connected_after(self.source));
         let count = (FETCH_BYTES / self.typical_bytes.max(1)) as u64;
@@ -199,7 +202,12 @@ impl Backfill {
             // The peer does have the slot, so reset the failure count. The request is repeated
             // after its timeout.
             self.attempts = 0;
-            return;
+            return self.patience.begin_wait(now);
+        }
+        if let Some(asked) = self.asked.as_mut().filter(|asked| !asked.is_refused) {
+            // A duplicate counts too, because the requested slots are queued behind it.
+            self.patience.note_value(now, self.answer_timeout);
+            asked.deadline = self.patience.deadline(now, self.answer_timeout);
         }
         let (commands, logs) = stated_counts(value.value());
         let layout_bytes_max = layout_bytes_max(commands, logs);
@@ -213,12 +221,7 @@ impl Backfill {
         self.fetched += 1;
         self.attempts = 0;
         self.typical_bytes = value.memory_size();
-        if let Some(asked) = &mut self.asked {
-            asked.deadline = now + self.answer_timeout;
-            if slot >= asked.last {
-                self.asked = None;
-            }
-        }
+        _ = self.asked.take_if(|asked| slot >= asked.last);
         if log.missing_from(slot).is_none() {
             info!(%slot, "this replica has fetched all of its missing records");
         }

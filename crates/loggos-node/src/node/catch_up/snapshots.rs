@@ -25,7 +25,7 @@ use std::time::Duration;
 
 use loggos_base::{Batch, Checksum, Founding, Instant, NodeId, Slot, SlotLayout};
 use loggos_log::{AppendId, CHECKPOINT_STATE_BYTES_MAX, ConfirmedSlots, Log};
-use loggos_paxos::{AcceptedSlot, Message, SnapshotMessage};
+use loggos_paxos::{AcceptedSlot, FetchPatience, Message, SnapshotMessage};
 use loggos_state::StateMachine;
 use tracing::{info, warn};
 
@@ -106,6 +106,7 @@ pub(crate) struct CompleteState {
     asked: Option<NodeId>,
     ask_at: Instant,
     questions: u32,
+    patience: FetchPatience,
 }
 
 impl CompleteState {
@@ -130,8 +131,11 @@ impl CompleteState {
         if self.ask_at <= now {
             let known = self.known_to_answer(source).filter(|peer| peers.is_connected(*peer));
             self.asked = known.or_else(|| peers.connected_after(self.asked));
+            if self.questions == 0 {
+                self.patience.begin_wait(now);
+            }
             self.questions += 1;
-            self.ask_at = now + answer_timeout;
+            self.ask_at = self.patience.deadline(now, answer_timeout);
             if let Some(peer) = self.asked {
                 peers.push(peer, &Message::Snapshot(question));
             }
@@ -162,6 +166,24 @@ impl CompleteState {
             self.confirmed.insert(held.slot, layout.clone());
         }
         None
+    }
+
+    /// Records the chosen value of a slot. A duplicate answers no request, so it only extends the
+    /// wait for the reply that is queued behind it.
+    fn on_slot(
+        &mut self,
+        (now, timeout): (Instant, Duration),
+        slot: Slot,
+        chosen: (Checksum, Rc<SlotLayout>),
+    ) {
+        if self.questions > 0 {
+            self.patience.note_value(now, timeout);
+        }
+        if self.known.insert(slot, chosen).is_none() {
+            (self.ask_at, self.questions) = (now, 0);
+        } else if self.questions > 0 {
+            self.ask_at = self.patience.deadline(now, timeout);
+        }
     }
 
     /// Handles a peer's layouts for the slots from `first` to `last`. If more were requested, waits
@@ -341,8 +363,7 @@ impl Snapshots {
                 if let Stage::Received { state, .. } = &mut self.stage
                     && let Some(layout) = self.backfill.layout_of(slot)
                 {
-                    state.known.insert(slot, (value.checksum(), layout));
-                    (state.ask_at, state.questions) = (now, 0);
+                    state.on_slot((now, self.answer_timeout), slot, (value.checksum(), layout));
                 }
                 self.backfill.on_slot(now, (slot, ballot), &value, applied, log);
             }
@@ -403,6 +424,7 @@ impl Snapshots {
                     asked: None,
                     ask_at: now,
                     questions: 0,
+                    patience: FetchPatience::default(),
                 };
                 Stage::Received { state: Box::new(state), bytes }
             }
