@@ -268,6 +268,7 @@ impl CatchUp {
             self.withheld = (wanted, self.times_withheld(wanted) + 1);
         }
         if fetch.has_progressed || self.find_snapshot_source(wanted, view).is_some() {
+            self.patience.note_timeout(view.now());
             let earlier_wait = self.patience.clone();
             self.start(Some(fetch.peer), acceptor, view, fx);
             // This repeats the request, so the wait goes on. Any later request begins a new one.

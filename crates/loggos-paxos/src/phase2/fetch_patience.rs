@@ -22,31 +22,53 @@ const DECAY: u32 = 8;
 #[derive(Clone, Debug, Default)]
 pub struct FetchPatience {
     waiting_since: Instant,
+    /// When the request was last repeated during this wait.
+    repeated_at: Option<Instant>,
+    /// The time that the peer and the link have been seen to need.
     estimate: Duration,
-    estimated_at: Instant,
+    /// A value that follows a repeated request may have been on its way all along, or the peer may
+    /// have stopped early. The guess assumes the former, but only until the next timeout. Otherwise
+    /// a peer that keeps stopping early would double the timeout each time.
+    guess: Duration,
+    updated_at: Instant,
 }
 
 impl FetchPatience {
-    /// Called for a new request. A repeated request continues the earlier wait, because the value
-    /// may have been on its way all along.
+    /// Called when a new request is sent.
     pub fn begin_wait(&mut self, now: Instant) {
-        self.waiting_since = now;
+        (self.waiting_since, self.repeated_at) = (now, None);
+    }
+
+    /// Called before a request is repeated.
+    pub fn note_timeout(&mut self, now: Instant) {
+        if self.decayed(self.guess, now).is_zero() {
+            self.repeated_at = Some(now);
+        } else {
+            self.guess = Duration::ZERO;
+            self.begin_wait(now);
+        }
     }
 
     /// Called when a value arrives, even a duplicate. `timeout` is the usual time for a reply.
     pub fn note_value(&mut self, now: Instant, timeout: Duration) {
-        let needed = now.since(self.waiting_since) * MARGIN;
-        let estimate = self.estimate(now).max(needed).min(timeout * TIMEOUTS_MAX);
-        *self = FetchPatience { waiting_since: now, estimate, estimated_at: now };
+        let needed_since = |start| (now.since(start) * MARGIN).min(timeout * TIMEOUTS_MAX);
+        let needed = needed_since(self.repeated_at.unwrap_or(self.waiting_since));
+        self.estimate = self.decayed(self.estimate, now).max(needed);
+        self.guess = match self.repeated_at {
+            Some(_) => needed_since(self.waiting_since),
+            None => self.decayed(self.guess, now),
+        };
+        self.updated_at = now;
+        self.begin_wait(now);
     }
 
     /// When to ask again: after `timeout`, or later if recent values took long.
     pub fn deadline(&self, now: Instant, timeout: Duration) -> Instant {
-        now + timeout.max(self.estimate(now))
+        now + timeout.max(self.decayed(self.estimate.max(self.guess), now))
     }
 
-    fn estimate(&self, now: Instant) -> Duration {
-        self.estimate.saturating_sub(now.since(self.estimated_at) / DECAY)
+    fn decayed(&self, time: Duration, now: Instant) -> Duration {
+        time.saturating_sub(now.since(self.updated_at) / DECAY)
     }
 }
 
@@ -69,5 +91,17 @@ mod tests {
         patience.note_value(second(68), TIMEOUT);
         assert_eq!(patience.deadline(second(68), TIMEOUT), second(71));
         assert_eq!(patience.deadline(second(92), TIMEOUT), second(92) + TIMEOUT);
+    }
+
+    #[test]
+    fn peer_that_keeps_stopping_early_does_not_escalate_the_timeout() {
+        let (mut patience, mut now) = (FetchPatience::default(), second(0));
+        for _ in 0..10 {
+            let deadline = patience.deadline(now, TIMEOUT);
+            assert!(deadline <= now + TIMEOUT * MARGIN);
+            now = deadline;
+            patience.note_timeout(now);
+            patience.note_value(now, TIMEOUT);
+        }
     }
 }

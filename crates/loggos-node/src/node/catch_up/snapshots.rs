@@ -133,6 +133,8 @@ impl CompleteState {
             self.asked = known.or_else(|| peers.connected_after(self.asked));
             if self.questions == 0 {
                 self.patience.begin_wait(now);
+            } else {
+                self.patience.note_timeout(now);
             }
             self.questions += 1;
             self.ask_at = self.patience.deadline(now, answer_timeout);
@@ -591,6 +593,7 @@ mod tests {
             asked: None,
             ask_at: Instant(0),
             questions: 0,
+            patience: FetchPatience::default(),
         }
     }
 
