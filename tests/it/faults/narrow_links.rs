@@ -78,7 +78,8 @@ fn slow_records_after_a_snapshot_are_not_fetched_again_and_again() {
     let (mut cluster, proxies) =
         Proxies::start_formatted(3, &["--segment-bytes", "4194304"], &flags);
     append(&cluster, 0..1);
-    let missed = cluster.wait_until_equal() + 1;
+    cluster.wait_until_equal();
+    let missed = cluster.nodes[2].status().unwrap().applied + 1;
     cluster.kill_node(2);
     append(&cluster, 1..48);
     cluster.client().trim(Position(40), None).unwrap();
@@ -97,7 +98,7 @@ fn slow_records_after_a_snapshot_are_not_fetched_again_and_again() {
     proxies.start_node(&mut cluster, 2, &flags);
     cluster.nodes[2].wait_for_log("has fetched all of its missing records");
     let (sent, needed) = (proxies.bytes_between_peers() - before, 8 * record(0).len());
-    assert!((needed..2 * needed).contains(&sent), "{sent} bytes were sent for {needed}");
+    assert!((needed..needed * 7 / 4).contains(&sent), "{sent} bytes were sent for {needed}");
     check_records(&cluster, 2, 40..48);
 }
 

@@ -90,19 +90,7 @@ impl<V: Value> Core<V> {
     /// Called when part of a value arrives from a peer. If the peer is the leader, this counts as a
     /// heartbeat, because on a slow link a large value can delay heartbeats beyond the election
     /// timeout.
-    ///
-    /// For the same reason, it keeps a candidate that fetches accepted values from giving up: every
-    /// campaign would start to fetch them again. Fetched chosen values are kept, so a candidate that
-    /// lacks those may as well give way to a member that has them.
     pub fn note_receiving(&mut self, now: Instant, from: NodeId) {
-        if let RoleState::Campaigning(Candidacy::Recovering(recovery)) = &mut self.role
-            && recovery.has_prefix(&self.replica.acceptor)
-            && let Some(peer) = self.replica.view.peer_index(from)
-        {
-            self.replica.view.advance_clock(now);
-            self.replica.view.note_answer(peer);
-            recovery.note_progress(now);
-        }
         if self.leader() == Some(from) && matches!(self.role, RoleState::Following) {
             self.replica.view.advance_clock(now);
             self.replica.election.note_leader_heard(now);

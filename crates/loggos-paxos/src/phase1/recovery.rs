@@ -231,11 +231,6 @@ impl<V: Value> Recovery<V> {
         self.progress_at = now;
     }
 
-    /// Whether the chosen prefix is complete, so that only accepted values can be missing.
-    pub(crate) fn has_prefix(&self, acceptor: &Acceptor<V>) -> bool {
-        acceptor.chosen() >= self.target
-    }
-
     pub(crate) fn is_stuck(&self, view: &GroupView) -> bool {
         let timeout = view.config().election_timeout * STUCK_TIMEOUTS;
         view.now().since(self.progress_at) >= timeout
@@ -249,7 +244,7 @@ impl<V: Value> Recovery<V> {
     pub(crate) fn needs(&mut self, acceptor: &Acceptor<V>) -> Needs<V> {
         let chosen = acceptor.chosen();
         self.reports.slots = self.reports.slots.split_off(&chosen.next());
-        if !self.has_prefix(acceptor) {
+        if chosen < self.target {
             return Needs::ChosenPrefix;
         }
         let mut rest = self.reports.slots.range(self.lacking_from..);

@@ -220,8 +220,10 @@ impl CatchUp {
     /// campaign has failed for lack of values, so that the next one does not wait for the same peer.
     pub(crate) fn stop_waiting(&mut self, now: Instant) {
         self.patience = FetchPatience::default();
-        self.patience.begin_wait(now);
-        self.fetch.iter_mut().for_each(|fetch| fetch.deadline = now);
+        if let Some(fetch) = &mut self.fetch {
+            (fetch.deadline, fetch.has_progressed) = (now, false);
+            self.patience.begin_wait(now);
+        }
     }
 
     /// Stops relying on this peer for a fetch or a snapshot, for example after a disconnect.
@@ -435,6 +437,7 @@ mod tests {
         catch_up.stop_waiting(view.now());
         catch_up.tick(&acceptor, &view, &mut CoreCounters::default(), &mut fx);
         assert_eq!(catch_up.deadline(), Some(view.now() + view.config().resend_timeout));
+        assert_eq!(catch_up.fetch.map(|fetch| fetch.peer), Some(2));
     }
 
     #[test]

@@ -39,8 +39,9 @@ impl FetchPatience {
         (self.waiting_since, self.repeated_at) = (now, None);
     }
 
-    /// Called before a request is repeated.
+    /// Called before a request is repeated. The peer may have hung, so the next wait is short again.
     pub fn note_timeout(&mut self, now: Instant) {
+        self.estimate = Duration::ZERO;
         if self.decayed(self.guess, now).is_zero() {
             self.repeated_at = Some(now);
         } else {
@@ -91,6 +92,15 @@ mod tests {
         patience.note_value(second(68), TIMEOUT);
         assert_eq!(patience.deadline(second(68), TIMEOUT), second(71));
         assert_eq!(patience.deadline(second(92), TIMEOUT), second(92) + TIMEOUT);
+    }
+
+    #[test]
+    fn silent_peer_costs_one_long_wait() {
+        let mut patience = FetchPatience::default();
+        patience.note_value(second(2), TIMEOUT);
+        assert_eq!(patience.deadline(second(2), TIMEOUT), second(6));
+        patience.note_timeout(second(6));
+        assert_eq!(patience.deadline(second(6), TIMEOUT), second(6) + TIMEOUT);
     }
 
     #[test]

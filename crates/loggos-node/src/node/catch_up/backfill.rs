@@ -145,7 +145,9 @@ impl Backfill {
             Some(asked) => {
                 self.has_silent_peer |= !asked.is_refused || !peers.are_all_connected();
                 self.source = peers.connected_after(self.source);
-                self.patience.note_timeout(now);
+                if !asked.is_refused {
+                    self.patience.note_timeout(now);
+                }
                 self.attempts += 1;
                 if self.attempts >= ATTEMPTS_MIN.max(peers.count()) {
                     (self.attempts, self.from, self.asked) = (0, first.next(), None);

@@ -19,7 +19,7 @@
 //!
 //! No part touches a promise, or a value accepted above the snapshot's slot.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -103,6 +103,8 @@ pub(crate) struct CompleteState {
     /// The checksum and layout of the chosen value, as reported by peers, for slots that the log
     /// holds.
     known: BTreeMap<Slot, (Checksum, Rc<SlotLayout>)>,
+    /// The slots whose chosen values have been requested.
+    requested: BTreeSet<Slot>,
     asked: Option<NodeId>,
     ask_at: Instant,
     questions: u32,
@@ -123,6 +125,7 @@ impl CompleteState {
         let question = if let Some((first, last)) = self.fetch.awaited() {
             SnapshotMessage::FetchLayouts { first, last }
         } else if let Some(slot) = self.confirm(accepted) {
+            self.requested.insert(slot);
             SnapshotMessage::FetchCovered { first: slot, last: slot }
         } else {
             self.asked = None;
@@ -178,6 +181,10 @@ impl CompleteState {
         slot: Slot,
         chosen: (Checksum, Rc<SlotLayout>),
     ) {
+        if !self.requested.contains(&slot) {
+            // The value is for the backfill of an earlier snapshot.
+            return;
+        }
         if self.questions > 0 {
             self.patience.note_value(now, timeout);
         }
@@ -423,6 +430,7 @@ impl Snapshots {
                     layouts: LayoutTable::default(),
                     confirmed: ConfirmedSlots::new(),
                     known: BTreeMap::new(),
+                    requested: BTreeSet::new(),
                     asked: None,
                     ask_at: now,
                     questions: 0,
@@ -590,6 +598,7 @@ mod tests {
             fetch: LayoutFetch::new(Slot(1), Slot(4), TABLE_BYTES_MAX),
             confirmed: ConfirmedSlots::new(),
             known: BTreeMap::new(),
+            requested: BTreeSet::new(),
             asked: None,
             ask_at: Instant(0),
             questions: 0,
@@ -636,6 +645,22 @@ mod tests {
         assert_eq!(state.known_to_answer(source), None, "it has not answered");
         state.on_layouts((Instant(0), Duration::ZERO), (Slot(1), Slot(4)), &[]);
         assert_eq!(state.known_to_answer(source), Some(NodeId(3)));
+    }
+
+    #[test]
+    fn only_duplicates_of_requested_values_extend_the_wait() {
+        let (mut state, timeout) = (complete(), Duration::from_secs(1));
+        let (now, chosen) = (Instant(7), (Checksum(2), Rc::default()));
+        state.requested.insert(Slot(2));
+        state.on_slot((now, timeout), Slot(2), chosen.clone());
+        assert_eq!(state.ask_at, now, "the next request is due");
+        state.questions = 1;
+        for _ in 0..2 {
+            state.on_slot((now, timeout), Slot(1), chosen.clone());
+        }
+        assert_eq!((state.ask_at, state.questions), (now, 1));
+        state.on_slot((now, timeout), Slot(2), chosen);
+        assert_eq!((state.ask_at, state.questions), (now + timeout, 1));
     }
 
     /// The node may catch up from a peer while it writes a snapshot, which makes the snapshot
