@@ -57,7 +57,7 @@ pub use interface::message::{AcceptedSlot, Fitness, Release};
 pub use interface::message::{Message, SnapshotMessage};
 pub use members::membership::Membership;
 pub use phase1::transfer::TransferStage;
-pub use phase2::fetch_patience::FetchPatience;
+pub use phase2::fetch_timer::FetchTimer;
 pub use reads::lease::Granted;
 
 use loggos_base::Checksum;

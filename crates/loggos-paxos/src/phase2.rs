@@ -2,5 +2,5 @@
 
 pub(crate) mod catch_up;
 mod fetch_pace;
-pub(crate) mod fetch_patience;
+pub(crate) mod fetch_timer;
 pub(crate) mod replication;

@@ -19,7 +19,7 @@ use std::time::Duration;
 use loggos_base::{Instant, Slot};
 
 use super::fetch_pace::FetchPace;
-use super::fetch_patience::FetchPatience;
+use super::fetch_timer::FetchTimer;
 use crate::Value;
 use crate::durability::acceptor::Acceptor;
 use crate::fingerprint::StateFingerprint;
@@ -63,7 +63,7 @@ pub(crate) struct CatchUp {
     withheld: (Slot, u32),
     /// Set while fetches must leave room for other traffic.
     pace: Option<FetchPace>,
-    patience: FetchPatience,
+    timer: FetchTimer,
 }
 
 impl CatchUp {
@@ -80,7 +80,7 @@ impl CatchUp {
     /// than `usual`: its slots are probably still queued, and the peer would send them again.
     fn retry_at(&self, usual: Duration, view: &GroupView) -> Instant {
         let paced = self.pace.as_ref().map_or(Duration::ZERO, |_| view.config().election_timeout);
-        self.patience.deadline(view.now(), usual.max(paced))
+        self.timer.deadline(view.now(), usual.max(paced))
     }
 
     /// Fetches missing chosen slots, unless a fetch is outstanding. Asks `prefer` if it has them.
@@ -129,7 +129,7 @@ impl CatchUp {
         let deadline = self.retry_at(view.config().resend_timeout * (1 << doublings), view);
         let (has_progressed, unanswered) = (false, unanswered + 1);
         self.fetch = Some(Fetch { peer, last, deadline, has_progressed, unanswered });
-        self.patience.begin_wait(view.now());
+        self.timer.begin_wait(view.now());
         view.send(peer, Message::Fetch { first, last }, fx);
     }
 
@@ -175,7 +175,7 @@ impl CatchUp {
     ) {
         if let Some(fetch) = self.fetch.take_if(|fetch| fetch.peer == peer) {
             let config = view.config();
-            self.patience.note_value(view.now(), config.resend_timeout);
+            self.timer.note_value(view.now(), config.resend_timeout);
             // The peer may send only part of the range, so use a shorter timeout than for its first
             // reply before requesting the rest.
             let deadline =
@@ -217,12 +217,12 @@ impl CatchUp {
     }
 
     /// Makes the outstanding fetch overdue, however slowly earlier values arrived. Called when a
-    /// campaign has failed for lack of values, so that the next one does not wait for the same peer.
+    /// campaign has failed for lack of values, so that the next does not wait for the same peer.
     pub(crate) fn stop_waiting(&mut self, now: Instant) {
-        self.patience = FetchPatience::default();
+        self.timer = FetchTimer::default();
         if let Some(fetch) = &mut self.fetch {
             (fetch.deadline, fetch.has_progressed) = (now, false);
-            self.patience.begin_wait(now);
+            self.timer.begin_wait(now);
         }
     }
 
@@ -270,11 +270,11 @@ impl CatchUp {
             self.withheld = (wanted, self.times_withheld(wanted) + 1);
         }
         if fetch.has_progressed || self.find_snapshot_source(wanted, view).is_some() {
-            self.patience.note_timeout(view.now());
-            let earlier_wait = self.patience.clone();
+            self.timer.note_timeout(view.now());
+            let earlier_wait = self.timer.clone();
             self.start(Some(fetch.peer), acceptor, view, fx);
             // This repeats the request, so the wait goes on. Any later request begins a new one.
-            self.patience = earlier_wait;
+            self.timer = earlier_wait;
             return;
         }
         // The peer may be unable to read its log, so try the next one. Any peer may have the slot
@@ -337,8 +337,7 @@ fn learnt_bytes_max(config: &Config) -> usize {
 
 impl StateFingerprint for CatchUp {
     fn hash_state<H: Hasher>(&self, hasher: &mut H) {
-        let CatchUp { fetch, learnt_size: _, snapshot_source, withheld, pace: _, patience: _ } =
-            self;
+        let CatchUp { fetch, learnt_size: _, snapshot_source, withheld, pace: _, timer: _ } = self;
         (snapshot_source, withheld).hash(hasher);
         fetch.is_some().hash(hasher);
         if let Some(fetch) = fetch {

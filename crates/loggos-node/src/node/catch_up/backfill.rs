@@ -13,7 +13,7 @@ use std::time::Duration;
 use loggos_base::limits::MIB;
 use loggos_base::{Ballot, Batch, Instant, NodeId, Slot, SlotLayout};
 use loggos_log::{AppendId, Entry, Log, decode_layout, layout_bytes_max};
-use loggos_paxos::{FetchPatience, Message, SnapshotMessage};
+use loggos_paxos::{FetchTimer, Message, SnapshotMessage};
 use loggos_state::stated_counts;
 use tracing::{debug, info};
 
@@ -45,7 +45,7 @@ struct Asked {
 #[derive(Debug)]
 pub(crate) struct Backfill {
     answer_timeout: Duration,
-    patience: FetchPatience,
+    timer: FetchTimer,
     /// The peer that is asked, or was asked last.
     source: Option<NodeId>,
     asked: Option<Asked>,
@@ -75,7 +75,7 @@ impl Backfill {
     pub(crate) fn new(answer_timeout: Duration, gaps: Option<Gaps>) -> Backfill {
         Backfill {
             answer_timeout,
-            patience: FetchPatience::default(),
+            timer: FetchTimer::default(),
             source: None,
             asked: None,
             layout: None,
@@ -146,7 +146,7 @@ impl Backfill {
                 self.has_silent_peer |= !asked.is_refused || !peers.are_all_connected();
                 self.source = peers.connected_after(self.source);
                 if !asked.is_refused {
-                    self.patience.note_timeout(now);
+                    self.timer.note_timeout(now);
                 }
                 self.attempts += 1;
                 if self.attempts >= ATTEMPTS_MIN.max(peers.count()) {
@@ -155,9 +155,9 @@ impl Backfill {
                 }
             }
             None if self.unwritten.is_some() || !log.takes_missing_entry() => return,
-            None => self.patience.begin_wait(now),
+            None => self.timer.begin_wait(now),
         }
-        let deadline = self.patience.deadline(now, self.answer_timeout);
+        let deadline = self.timer.deadline(now, self.answer_timeout);
         let source = self.source.filter(|source| peers.is_connected(*source));
         self.source = source.or_else(|| peers.connected_after(self.source));
         let count = (FETCH_BYTES / self.typical_bytes.max(1)) as u64;
@@ -205,12 +205,12 @@ impl Backfill {
             // The peer does have the slot, so reset the failure count. The request is repeated
             // after its timeout.
             self.attempts = 0;
-            return self.patience.begin_wait(now);
+            return self.timer.begin_wait(now);
         }
         if let Some(asked) = self.asked.as_mut().filter(|asked| !asked.is_refused) {
             // A duplicate counts too, because the requested slots are queued behind it.
-            self.patience.note_value(now, self.answer_timeout);
-            asked.deadline = self.patience.deadline(now, self.answer_timeout);
+            self.timer.note_value(now, self.answer_timeout);
+            asked.deadline = self.timer.deadline(now, self.answer_timeout);
         }
         let (commands, logs) = stated_counts(value.value());
         let layout_bytes_max = layout_bytes_max(commands, logs);

@@ -25,7 +25,7 @@ use std::time::Duration;
 
 use loggos_base::{Batch, Checksum, Founding, Instant, NodeId, Slot, SlotLayout};
 use loggos_log::{AppendId, CHECKPOINT_STATE_BYTES_MAX, ConfirmedSlots, Log};
-use loggos_paxos::{AcceptedSlot, FetchPatience, Message, SnapshotMessage};
+use loggos_paxos::{AcceptedSlot, FetchTimer, Message, SnapshotMessage};
 use loggos_state::StateMachine;
 use tracing::{info, warn};
 
@@ -108,7 +108,7 @@ pub(crate) struct CompleteState {
     asked: Option<NodeId>,
     ask_at: Instant,
     questions: u32,
-    patience: FetchPatience,
+    timer: FetchTimer,
 }
 
 impl CompleteState {
@@ -135,12 +135,12 @@ impl CompleteState {
             let known = self.known_to_answer(source).filter(|peer| peers.is_connected(*peer));
             self.asked = known.or_else(|| peers.connected_after(self.asked));
             if self.questions == 0 {
-                self.patience.begin_wait(now);
+                self.timer.begin_wait(now);
             } else {
-                self.patience.note_timeout(now);
+                self.timer.note_timeout(now);
             }
             self.questions += 1;
-            self.ask_at = self.patience.deadline(now, answer_timeout);
+            self.ask_at = self.timer.deadline(now, answer_timeout);
             if let Some(peer) = self.asked {
                 peers.push(peer, &Message::Snapshot(question));
             }
@@ -186,12 +186,12 @@ impl CompleteState {
             return;
         }
         if self.questions > 0 {
-            self.patience.note_value(now, timeout);
+            self.timer.note_value(now, timeout);
         }
         if self.known.insert(slot, chosen).is_none() {
             (self.ask_at, self.questions) = (now, 0);
         } else if self.questions > 0 {
-            self.ask_at = self.patience.deadline(now, timeout);
+            self.ask_at = self.timer.deadline(now, timeout);
         }
     }
 
@@ -434,7 +434,7 @@ impl Snapshots {
                     asked: None,
                     ask_at: now,
                     questions: 0,
-                    patience: FetchPatience::default(),
+                    timer: FetchTimer::default(),
                 };
                 Stage::Received { state: Box::new(state), bytes }
             }
@@ -602,7 +602,7 @@ mod tests {
             asked: None,
             ask_at: Instant(0),
             questions: 0,
-            patience: FetchPatience::default(),
+            timer: FetchTimer::default(),
         }
     }
 

@@ -20,7 +20,7 @@ const DECAY: u32 = 8;
 
 /// Measures the waits for fetched values, and extends timeouts accordingly.
 #[derive(Clone, Debug, Default)]
-pub struct FetchPatience {
+pub struct FetchTimer {
     waiting_since: Instant,
     /// When the request was last repeated during this wait.
     repeated_at: Option<Instant>,
@@ -33,13 +33,13 @@ pub struct FetchPatience {
     updated_at: Instant,
 }
 
-impl FetchPatience {
+impl FetchTimer {
     /// Called when a new request is sent.
     pub fn begin_wait(&mut self, now: Instant) {
         (self.waiting_since, self.repeated_at) = (now, None);
     }
 
-    /// Called before a request is repeated. The peer may have hung, so the next wait is short again.
+    /// Called before a request is repeated. The peer may have hung, so the next wait is short.
     pub fn note_timeout(&mut self, now: Instant) {
         self.estimate = Duration::ZERO;
         if self.decayed(self.guess, now).is_zero() {
@@ -85,33 +85,33 @@ mod tests {
 
     #[test]
     fn long_wait_is_capped_and_then_forgotten() {
-        let mut patience = FetchPatience::default();
-        patience.note_value(second(60), TIMEOUT);
-        assert_eq!(patience.deadline(second(60), TIMEOUT), second(64));
-        patience.begin_wait(second(68));
-        patience.note_value(second(68), TIMEOUT);
-        assert_eq!(patience.deadline(second(68), TIMEOUT), second(71));
-        assert_eq!(patience.deadline(second(92), TIMEOUT), second(92) + TIMEOUT);
+        let mut timer = FetchTimer::default();
+        timer.note_value(second(60), TIMEOUT);
+        assert_eq!(timer.deadline(second(60), TIMEOUT), second(64));
+        timer.begin_wait(second(68));
+        timer.note_value(second(68), TIMEOUT);
+        assert_eq!(timer.deadline(second(68), TIMEOUT), second(71));
+        assert_eq!(timer.deadline(second(92), TIMEOUT), second(92) + TIMEOUT);
     }
 
     #[test]
     fn silent_peer_costs_one_long_wait() {
-        let mut patience = FetchPatience::default();
-        patience.note_value(second(2), TIMEOUT);
-        assert_eq!(patience.deadline(second(2), TIMEOUT), second(6));
-        patience.note_timeout(second(6));
-        assert_eq!(patience.deadline(second(6), TIMEOUT), second(6) + TIMEOUT);
+        let mut timer = FetchTimer::default();
+        timer.note_value(second(2), TIMEOUT);
+        assert_eq!(timer.deadline(second(2), TIMEOUT), second(6));
+        timer.note_timeout(second(6));
+        assert_eq!(timer.deadline(second(6), TIMEOUT), second(6) + TIMEOUT);
     }
 
     #[test]
     fn peer_that_keeps_stopping_early_does_not_escalate_the_timeout() {
-        let (mut patience, mut now) = (FetchPatience::default(), second(0));
+        let (mut timer, mut now) = (FetchTimer::default(), second(0));
         for _ in 0..10 {
-            let deadline = patience.deadline(now, TIMEOUT);
+            let deadline = timer.deadline(now, TIMEOUT);
             assert!(deadline <= now + TIMEOUT * MARGIN);
             now = deadline;
-            patience.note_timeout(now);
-            patience.note_value(now, TIMEOUT);
+            timer.note_timeout(now);
+            timer.note_value(now, TIMEOUT);
         }
     }
 }
