@@ -230,7 +230,12 @@ impl CatchUp {
     /// Returns whether a fetch was cancelled.
     pub(crate) fn cancel_of(&mut self, peer: usize) -> bool {
         _ = self.snapshot_source.take_if(|source| *source == peer);
-        self.fetch.take_if(|fetch| fetch.peer == peer).is_some()
+        let is_cancelled = self.fetch.take_if(|fetch| fetch.peer == peer).is_some();
+        if is_cancelled {
+            // The next request may go to the same peer, which may be dead.
+            self.timer = FetchTimer::default();
+        }
+        is_cancelled
     }
 
     /// The peer to ask for a snapshot, if no peer can send the next slot.
@@ -269,8 +274,8 @@ impl CatchUp {
         if !fetch.has_progressed && live_peer_that_trimmed(wanted, view).is_some() {
             self.withheld = (wanted, self.times_withheld(wanted) + 1);
         }
+        self.timer.note_timeout(view.now());
         if fetch.has_progressed || self.find_snapshot_source(wanted, view).is_some() {
-            self.timer.note_timeout(view.now());
             let earlier_wait = self.timer.clone();
             self.start(Some(fetch.peer), acceptor, view, fx);
             // This repeats the request, so the wait goes on. Any later request begins a new one.
@@ -424,15 +429,41 @@ mod tests {
         assert_eq!(retries_during(&[quick, quick, quick, slow].repeat(4)), 1);
     }
 
-    /// The peer stops after one slow value. A candidate cannot afford the long wait that follows.
-    #[test]
-    fn failed_campaign_ends_a_long_wait() {
+    /// A replica that has waited two seconds for a value from peer 1, and awaits more.
+    fn after_a_slow_value() -> (CatchUp, GroupView, Acceptor<Text>) {
         let (mut view, acceptor) = behind_two_peers(&[1, 2]);
         let (mut catch_up, mut fx) = (CatchUp::default(), Vec::new());
         catch_up.start(Some(1), &acceptor, &view, &mut fx);
         view.advance_clock(view.now() + Duration::from_secs(2));
         catch_up.note_answer(1, &acceptor, &view, &mut fx);
         assert_eq!(catch_up.deadline(), Some(view.now() + Duration::from_secs(4)));
+        (catch_up, view, acceptor)
+    }
+
+    #[test]
+    fn disconnect_ends_a_long_wait() {
+        let (mut catch_up, view, acceptor) = after_a_slow_value();
+        assert!(catch_up.cancel_of(1));
+        catch_up.start(Some(1), &acceptor, &view, &mut Vec::new());
+        assert_eq!(catch_up.deadline(), Some(view.now() + view.config().resend_timeout));
+    }
+
+    #[test]
+    fn unanswered_fetch_is_not_followed_by_another_long_wait() {
+        let (mut catch_up, mut view, acceptor) = after_a_slow_value();
+        let mut fx = Vec::new();
+        catch_up.cancel();
+        catch_up.start(Some(1), &acceptor, &view, &mut fx);
+        view.advance_clock(view.now() + Duration::from_secs(4));
+        catch_up.tick(&acceptor, &view, &mut CoreCounters::default(), &mut fx);
+        assert_eq!(catch_up.deadline(), Some(view.now() + view.config().resend_timeout * 2));
+    }
+
+    /// The peer stops after one slow value. A candidate cannot afford the long wait that follows.
+    #[test]
+    fn failed_campaign_ends_a_long_wait() {
+        let (mut catch_up, view, acceptor) = after_a_slow_value();
+        let mut fx = Vec::new();
         catch_up.stop_waiting(view.now());
         catch_up.tick(&acceptor, &view, &mut CoreCounters::default(), &mut fx);
         assert_eq!(catch_up.deadline(), Some(view.now() + view.config().resend_timeout));
