@@ -35,6 +35,9 @@ use drive::{Load, Measured, runtime};
 use server::Server;
 use system::Installed;
 
+/// How many clusters of another system are started before it counts as failed.
+const STARTS_MAX: u32 = 3;
+
 /// Members of every cluster.
 const NODES: usize = 3;
 /// Load and record size of each run, in the order in which they are made. `--pairs` runs the first.
@@ -208,14 +211,36 @@ impl Session<'_> {
         last.ok_or_else(|| Error::Failed("no shapes to run".to_owned()))
     }
 
+    /// Starts a cluster and warms it up. If that fails, a new cluster takes its place, because NATS
+    /// sometimes starts in a state in which it finds no servers for a stream.
+    async fn start_warm(
+        &self,
+        peer: PeerName,
+        folder: &Path,
+        duration: Duration,
+    ) -> Result<(Vec<Service>, Vec<String>), Error> {
+        let mut attempt = 1;
+        loop {
+            let own = folder.join(attempt.to_string());
+            std::fs::create_dir(&own).map_err(Error::at(&own))?;
+            let (mut services, addresses) = start(peer, &own)?;
+            match peer.load(&addresses, &mut services, &Load::heat(duration), self.stop).await {
+                Err(Error::Failed(why)) if attempt < STARTS_MAX => {
+                    eprintln!("{}: {why}; starting a new cluster", peer.name());
+                    attempt += 1;
+                }
+                warmed => return warmed.map(|_| (services, addresses)),
+            }
+        }
+    }
+
     async fn peer(&self, system: &Installed, turn: u32, like: &BenchReport) -> Result<(), Error> {
         // Removed after the servers have ended: the next system may need the space.
         let folder = tempfile::tempdir_in(self.data).map_err(Error::at(self.data))?;
         let peer = system.peer;
-        let (mut services, addresses) = start(peer, folder.path())?;
-        let commands: Vec<_> = services.iter().map(|service| service.command.clone()).collect();
         let duration = Duration::from_secs_f64(self.args.duration);
-        peer.load(&addresses, &mut services, &Load::heat(duration), self.stop).await?;
+        let (mut services, addresses) = self.start_warm(peer, folder.path(), duration).await?;
+        let commands: Vec<_> = services.iter().map(|service| service.command.clone()).collect();
         for settings in self.settings() {
             let (connections, record_bytes) = (settings.connections(), settings.record_bytes);
             let depth =
