@@ -226,11 +226,15 @@ impl CatchUp {
         }
     }
 
-    /// Stops relying on this peer for a fetch or a snapshot, for example after a disconnect.
-    /// Returns whether a fetch was cancelled.
+    /// Stops relying on this peer for a fetch or a snapshot. Returns whether a fetch was cancelled.
     pub(crate) fn cancel_of(&mut self, peer: usize) -> bool {
         _ = self.snapshot_source.take_if(|source| *source == peer);
-        let is_cancelled = self.fetch.take_if(|fetch| fetch.peer == peer).is_some();
+        self.fetch.take_if(|fetch| fetch.peer == peer).is_some()
+    }
+
+    /// Like [`CatchUp::cancel_of`], for a peer that has connected or disconnected.
+    pub(crate) fn forget_link_to(&mut self, peer: usize) -> bool {
+        let is_cancelled = self.cancel_of(peer);
         if is_cancelled {
             // The next request may go to the same peer, which may be dead.
             self.timer = FetchTimer::default();
@@ -443,9 +447,17 @@ mod tests {
     #[test]
     fn disconnect_ends_a_long_wait() {
         let (mut catch_up, view, acceptor) = after_a_slow_value();
-        assert!(catch_up.cancel_of(1));
+        assert!(catch_up.forget_link_to(1));
         catch_up.start(Some(1), &acceptor, &view, &mut Vec::new());
         assert_eq!(catch_up.deadline(), Some(view.now() + view.config().resend_timeout));
+    }
+
+    #[test]
+    fn long_wait_survives_a_source_that_has_trimmed() {
+        let (mut catch_up, view, acceptor) = after_a_slow_value();
+        assert!(catch_up.cancel_of(1));
+        catch_up.start(Some(2), &acceptor, &view, &mut Vec::new());
+        assert_eq!(catch_up.deadline(), Some(view.now() + Duration::from_secs(4)));
     }
 
     #[test]

@@ -246,7 +246,7 @@ impl<V: Value> RoleState<V> {
 
     /// Restarts any outstanding fetch from a peer that has connected or disconnected.
     pub(crate) fn repeat_fetch(&self, peer: usize, replica: &mut Replica<V>, fx: &mut Effects<V>) {
-        if replica.catch_up.cancel_of(peer) {
+        if replica.catch_up.forget_link_to(peer) {
             self.fetch_missing(None, replica, fx);
         }
     }
