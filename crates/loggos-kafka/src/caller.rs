@@ -1,6 +1,7 @@
 //! The authenticated client of a connection. Unlike HTTP, Kafka does not authenticate each request.
 
 use std::net::IpAddr;
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex};
 
 use loggos_client::{Action, Client, ClientError, ErrorCode, LogId, Permission};
@@ -27,6 +28,8 @@ pub(crate) struct Caller {
     /// The last producer whose commit has found no open transaction.
     pub(crate) early_committer: Mutex<Option<Transactor>>,
     pub(crate) announced_offsets: AnnouncedOffsets,
+    /// Set by a request that is answered by closing the connection.
+    pub(crate) must_reconnect: AtomicBool,
     pub(crate) host: IpAddr,
     /// The index of the listener that the client has connected to.
     pub(crate) listener: usize,

@@ -18,6 +18,7 @@ mod stream;
 mod tls;
 
 use std::net::SocketAddr;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -303,6 +304,9 @@ impl Connection {
                 return Ok(fetch.serve(&self.caller, &mut self.rotation, &mut out).await);
             }
             request.serve(&self.caller, &mut out).await?;
+            if self.caller.must_reconnect.load(Ordering::Relaxed) {
+                return Err(Closed::because("this broker cannot read its group's offsets"));
+            }
             reserve_response(&self.caller, out.size()).await
         };
         let may_wait_long = matches!(key, Key::Fetch | Key::JoinGroup | Key::SyncGroup);

@@ -18,6 +18,7 @@ mod rewind;
 pub(crate) mod seek;
 mod settings;
 mod shard;
+mod stand_in;
 mod step;
 mod store;
 #[cfg(test)]

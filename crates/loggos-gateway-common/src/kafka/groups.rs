@@ -27,8 +27,13 @@ const RETRIES_MAX: usize = 8;
 
 /// Reads the current state of a shard from its log, without fencing its coordinator.
 pub async fn read_shard(client: &Client, shard: usize) -> Result<Stored, ClientError> {
+    read_shard_log(client, &log_name(shard)).await
+}
+
+/// Like [`read_shard`], but takes the name of the shard's log.
+pub async fn read_shard_log(client: &Client, name: &str) -> Result<Stored, ClientError> {
     let mut retries = 0;
-    while let Some(status) = client.find_log(&log_name(shard), LEVEL).await? {
+    while let Some(status) = client.find_log(name, LEVEL).await? {
         match replay(client, &status).await {
             Err(ClientError::Trimmed { .. }) if retries < RETRIES_MAX => retries += 1,
             result => return result,

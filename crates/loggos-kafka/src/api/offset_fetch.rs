@@ -3,6 +3,8 @@
 //! A failure must be reported as an error, never as a missing offset, which would make the consumer
 //! reset its position.
 
+use std::sync::atomic::Ordering;
+
 use futures_util::future::join_all;
 
 use super::call::Call;
@@ -100,9 +102,14 @@ impl Call for OffsetFetch {
     async fn serve(self, caller: &Caller, out: &mut Writer) {
         let mut results = Vec::new();
         for wave in self.queries.chunks(CONCURRENCY) {
-            results.extend(
-                join_all(wave.iter().map(|query| query.fetch(caller, self.requires_stable))).await,
-            );
+            let fetches = wave.iter().map(|query| query.fetch(caller, self.requires_stable));
+            let fetched = join_all(fetches).await;
+            // librdkafka does not retry after this error, but every client looks for the
+            // coordinator again after a disconnection.
+            if fetched.iter().any(|result| code_of(result) == Code::NotCoordinator) {
+                return caller.must_reconnect.store(true, Ordering::Relaxed);
+            }
+            results.extend(fetched);
         }
         let answers = self.queries.into_iter().zip(results);
         out.since(3, Writer::throttle_time);

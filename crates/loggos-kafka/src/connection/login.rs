@@ -59,6 +59,7 @@ pub(super) async fn log_in(
         refresh: Default::default(),
         last_join: Default::default(),
         early_committer: Default::default(),
+        must_reconnect: Default::default(),
         host,
         listener,
     };

@@ -73,6 +73,20 @@ fn tick(coordinator: &mut Coordinator, ticked_at: &mut Instant) {
     coordinator.tick((*ticked_at - before).min(TICK_MAX));
 }
 
+/// Answers read-only jobs from the given state, and writes nothing.
+pub(super) fn answer_from(stored: Stored, settings: &Settings, jobs: &mut Vec<Job>) {
+    let mut coordinator = Coordinator::new(stored, settings.clone(), 0);
+    for job in jobs.drain(..) {
+        match job.request {
+            Some((group, request)) => coordinator.serve(Handle(0), &group, request),
+            None => coordinator.list(Handle(0)),
+        }
+        if let Some((_, reply)) = coordinator.take_effects().replies.pop() {
+            _ = job.reply.send(reply);
+        }
+    }
+}
+
 /// Appends offsets within their transactions, and returns the replies to their requests.
 async fn append_proposals(
     store: &mut Store,
@@ -137,16 +151,7 @@ impl Driver {
         }
         // Answer without creating the log. Otherwise mere monitoring would make the cluster
         // non-empty, which prevents a restore.
-        let mut empty = Coordinator::new(Stored::default(), self.settings.clone(), self.nonce);
-        for job in batch.drain(..) {
-            match job.request {
-                Some((group, request)) => empty.serve(Handle(0), &group, request),
-                None => empty.list(Handle(0)),
-            }
-            if let Some((_, reply)) = empty.take_effects().replies.pop() {
-                _ = job.reply.send(reply);
-            }
-        }
+        answer_from(Stored::default(), &self.settings, batch);
         Ok(())
     }
 

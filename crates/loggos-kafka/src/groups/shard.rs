@@ -14,19 +14,31 @@ use super::messages::{
     Synchronize,
 };
 use super::settings::Settings;
+use super::stand_in::StandIn;
 use crate::error::Code;
 
 /// One gateway's coordinator for the consumer groups that share a log.
 ///
 /// A call fails with [`Code::NotCoordinator`] if the gateway does not coordinate the shard, or
-/// stops doing so. In the second case the call may have taken effect.
+/// stops doing so. In the second case the call may have taken effect. Any gateway can fetch offsets,
+/// so that fails only if the gateway cannot read the shard's log either.
 #[derive(Debug)]
 pub struct Shard {
     jobs: mpsc::Sender<Job>,
+    stand_in: mpsc::Sender<Job>,
+}
+
+async fn submit(
+    jobs: &mpsc::Sender<Job>,
+    request: Option<(String, Request)>,
+) -> Result<Reply, Code> {
+    let (reply, receiver) = oneshot::channel();
+    jobs.send(Job { request, reply }).await.or(Err(Code::NotCoordinator))?;
+    receiver.await.unwrap_or(Err(Code::NotCoordinator))
 }
 
 impl Shard {
-    /// Spawns the shard's task. `nonce` is a random number that makes member ids unique.
+    /// Spawns the shard's tasks. `nonce` is a random number that makes member ids unique.
     pub fn start(
         client: Client,
         log_name: String,
@@ -34,19 +46,32 @@ impl Shard {
         is_owner: Ownership,
         nonce: u128,
     ) -> Shard {
+        let (stand_in, jobs) = mpsc::channel(JOBS_MAX);
+        let task = StandIn {
+            client: client.clone(),
+            log_name: log_name.clone(),
+            settings: settings.clone(),
+            is_owner: is_owner.clone(),
+            jobs,
+        };
+        tokio::spawn(task.run());
         let (sender, jobs) = mpsc::channel(JOBS_MAX);
         tokio::spawn(Driver { client, log_name, settings, is_owner, nonce, jobs }.run());
-        Shard { jobs: sender }
-    }
-
-    async fn submit(&self, request: Option<(String, Request)>) -> Result<Reply, Code> {
-        let (reply, receiver) = oneshot::channel();
-        self.jobs.send(Job { request, reply }).await.or(Err(Code::NotCoordinator))?;
-        receiver.await.unwrap_or(Err(Code::NotCoordinator))
+        Shard { jobs: sender, stand_in }
     }
 
     async fn ask(&self, group: &str, request: Request) -> Result<Reply, Code> {
-        self.submit(Some((group.to_owned(), request))).await
+        submit(&self.jobs, Some((group.to_owned(), request))).await
+    }
+
+    /// Like [`Shard::ask`], for a read-only request that any gateway may answer.
+    async fn read(&self, group: &str, request: impl Fn() -> Request) -> Result<Reply, Code> {
+        match self.ask(group, request()).await {
+            Err(Code::NotCoordinator) => {
+                submit(&self.stand_in, Some((group.to_owned(), request()))).await
+            }
+            result => result,
+        }
     }
 
     /// Joins a consumer group, and waits for the generation to begin.
@@ -123,7 +148,7 @@ impl Shard {
         group: &str,
         wanted: Option<Partitions>,
     ) -> Result<(OffsetsByTopic, Partitions), Code> {
-        match self.ask(group, Request::FetchStable(wanted)).await? {
+        match self.read(group, || Request::FetchStable(wanted.clone())).await? {
             Reply::StableOffsets(offsets, unstable) => Ok((offsets, unstable)),
             _ => Err(Code::UnknownServerError),
         }
@@ -135,7 +160,7 @@ impl Shard {
         group: &str,
         wanted: Option<Partitions>,
     ) -> Result<OffsetsByTopic, Code> {
-        match self.ask(group, Request::Fetch(wanted)).await? {
+        match self.read(group, || Request::Fetch(wanted.clone())).await? {
             Reply::Offsets(offsets) => Ok(offsets),
             _ => Err(Code::UnknownServerError),
         }
@@ -178,7 +203,7 @@ impl Shard {
 
     /// Returns the names and states of the shard's consumer groups.
     pub async fn list(&self) -> Result<Vec<(String, Header)>, Code> {
-        match self.submit(None).await? {
+        match submit(&self.jobs, None).await? {
             Reply::Listed(groups) => Ok(groups),
             _ => Err(Code::UnknownServerError),
         }

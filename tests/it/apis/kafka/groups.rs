@@ -38,7 +38,10 @@ impl Consumer {
             let address = Consumer::new(Kafka::connect(&brokers[0]), group).find().ok()?;
             let index = brokers.iter().position(|broker| *broker == address)?;
             let mut consumer = Consumer::new(Kafka::connect(&address), group);
-            consumer.fetch("t").is_ok().then_some((consumer, index))
+            let mut described =
+                consumer.kafka.call(15, 0, |out| out.array([group], Writer::string));
+            _ = described.i32();
+            checked(&mut described).ok().map(|()| (consumer, index))
         })
     }
 
@@ -103,6 +106,33 @@ impl Consumer {
         let found = (response.i64().unwrap(), response.string().unwrap());
         checked(&mut response).map(|()| found)
     }
+}
+
+#[test]
+fn any_broker_returns_the_offsets_or_disconnects() {
+    let (mut cluster, brokers) = start(3, &[]);
+    Kafka::connect(&brokers[0]).create_topic("t", 1);
+    let mut readers =
+        Vec::from_iter(brokers.iter().map(|at| Consumer::new(Kafka::connect(at), "g")));
+    let mut coordinator = 0;
+    for offset in [5, 6] {
+        coordinator = wait_for("the offset is committed", || {
+            let (mut consumer, node) = Consumer::at_coordinator(&brokers, "g");
+            consumer.commit("t", offset, "").ok().map(|()| node)
+        });
+        for reader in &mut readers {
+            assert_eq!(reader.fetch("t"), Ok((offset, String::new())));
+        }
+    }
+
+    let survivor = (coordinator + 1) % 3;
+    (0..3).filter(|node| *node != survivor).for_each(|node| cluster.kill_node(node));
+    let kafka = &mut readers[survivor].kafka;
+    kafka.send(9, 2, |out| {
+        out.string("g");
+        out.i32(-1); // All topics.
+    });
+    assert!(kafka.receive().is_none());
 }
 
 #[test]

@@ -1,8 +1,9 @@
 """Consumer groups of confluent-kafka."""
 
 import pytest
-from brokers import deliver, unique
-from confluent_kafka import KafkaError
+from brokers import NODES, deliver, unique
+from confluent_kafka import ConsumerGroupTopicPartitions, KafkaError, TopicPartition
+from confluent_kafka.admin import AdminClient
 from processes import wait_for
 
 
@@ -76,6 +77,36 @@ def test_a_group_resumes_at_its_committed_offset(cluster):
             message = consumer.poll(60)
             assert message.offset() == offset, message.error()
             consumer.commit(message, asynchronous=False)
+
+
+def move_coordinator(cluster, client, topic):
+    """The cluster has one Paxos group, so the topic's leader is also the coordinator."""
+    successor = cluster.leader() % len(NODES) + 1
+    cluster.run("transfer-leader", f"--to={successor}")
+    wait_for(lambda: client.list_topics(topic, 10).topics[topic].partitions[0].leader == successor)
+
+
+@pytest.mark.parametrize("isolation", ["read_committed", "read_uncommitted"])
+def test_a_consumer_gets_its_offsets_after_the_coordinator_has_moved(secure, isolation):
+    topic = secure.topic(2)
+    deliver(secure.producer(), topic, [{"partition": 0}, {"partition": 1}] * 3)
+    with secure.consumer({"isolation.level": isolation}) as consumer:
+        consumer.commit(offsets=[TopicPartition(topic, partition, 2) for partition in (0, 1)], asynchronous=False)
+        move_coordinator(secure, consumer, topic)
+        # Without a subscription there are no heartbeats, so the consumer has not noticed the move.
+        for partition in (0, 1):
+            consumer.incremental_assign([TopicPartition(topic, partition)])
+        assert {(message.partition(), message.offset()) for message in consumer.consume(2, 30)} == {(0, 2), (1, 2)}
+
+
+def test_a_monitor_follows_the_offsets_after_the_coordinator_has_moved(secure):
+    topic, admin = secure.topic(), AdminClient(secure.config)
+    with secure.consumer({"group.id": topic}) as consumer:
+        for offset in (1, 2, 3):
+            consumer.commit(offsets=[TopicPartition(topic, 0, offset)], asynchronous=False)
+            found = admin.list_consumer_group_offsets([ConsumerGroupTopicPartitions(topic)])[topic].result(30)
+            assert [partition.offset for partition in found.topic_partitions] == [offset]
+            move_coordinator(secure, admin, topic)
 
 
 def test_a_pattern_matches_only_the_topics_of_the_token(secure):
