@@ -94,6 +94,10 @@ impl Groups {
         self.brokers.leader_of(self.home(group))
     }
 
+    pub(crate) fn is_coordinator(&self, group: &str) -> bool {
+        self.coordinator(group).is_some_and(|broker| broker.id == self.brokers.own_id())
+    }
+
     /// Lists the consumer groups that this gateway coordinates. Clients ask every broker.
     pub(crate) async fn list(&self) -> Result<Vec<(String, Header)>, Code> {
         self.is_wanted.store(true, Ordering::Relaxed);

@@ -17,6 +17,9 @@ use crate::topics::log_name;
 use crate::wire::{Decoded, Reader, Writer};
 
 const CONCURRENCY: usize = 32;
+/// librdkafka sends at least this version. KafkaJS does not, and needs an error instead of a
+/// disconnection to look for the coordinator again.
+const LIBRDKAFKA_VERSION_MIN: i16 = 7;
 
 pub(super) struct OffsetFetch {
     /// One query per consumer group. Exactly one before version 8.
@@ -43,8 +46,17 @@ impl Query {
     }
 
     /// Returns the offsets that the caller may see, without those of deleted topics.
-    async fn fetch(&self, caller: &Caller, requires_stable: bool) -> Result<Found, Code> {
+    async fn fetch(
+        &self,
+        caller: &Caller,
+        requires_stable: bool,
+        is_single: bool,
+    ) -> Result<Found, Code> {
         let shard = described_shard(caller, &self.group)?;
+        // Otherwise a request for many groups could read the shards' logs thousands of times.
+        if !is_single && !caller.app.groups.is_coordinator(&self.group) {
+            return Err(Code::NotCoordinator);
+        }
         let (stored, unstable) = if requires_stable {
             shard.fetch_stable(&self.group, self.wanted.clone()).await?
         } else {
@@ -100,16 +112,17 @@ impl Call for OffsetFetch {
     }
 
     async fn serve(self, caller: &Caller, out: &mut Writer) {
-        let mut results = Vec::new();
+        let (mut results, is_single) = (Vec::new(), self.queries.len() == 1);
         for wave in self.queries.chunks(CONCURRENCY) {
-            let fetches = wave.iter().map(|query| query.fetch(caller, self.requires_stable));
-            let fetched = join_all(fetches).await;
-            // librdkafka does not retry after this error, but every client looks for the
-            // coordinator again after a disconnection.
-            if fetched.iter().any(|result| code_of(result) == Code::NotCoordinator) {
-                return caller.must_reconnect.store(true, Ordering::Relaxed);
-            }
-            results.extend(fetched);
+            let fetches =
+                wave.iter().map(|query| query.fetch(caller, self.requires_stable, is_single));
+            results.extend(join_all(fetches).await);
+        }
+        // librdkafka's consumer gives up after this error, but retries after a disconnection.
+        if out.version >= LIBRDKAFKA_VERSION_MIN
+            && matches!(results[..], [Err(Code::NotCoordinator)])
+        {
+            return caller.must_reconnect.store(true, Ordering::Relaxed);
         }
         let answers = self.queries.into_iter().zip(results);
         out.since(3, Writer::throttle_time);

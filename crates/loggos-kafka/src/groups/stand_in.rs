@@ -31,17 +31,29 @@ impl StandIn {
     /// Serves read-only jobs until the `Shard` is dropped. Those that arrive during one read of the
     /// log share the next, so none sees a state from before its arrival.
     pub(super) async fn run(mut self) {
-        let mut batch = Vec::new();
+        let (mut batch, mut last_error) = (Vec::new(), String::new());
         while self.jobs.recv_many(&mut batch, JOBS_MAX).await > 0 {
-            if let Ok(Ok(stored)) = timeout(READ_TIME_MAX, self.read()).await {
-                answer_from(stored, &self.settings, &mut batch);
-            } else {
-                // The client should wait here if it would only be sent back.
-                let is_owner = (self.is_owner)() == Some(true);
-                let code =
-                    if is_owner { Code::CoordinatorLoadInProgress } else { Code::NotCoordinator };
-                batch.drain(..).for_each(|job| _ = job.reply.send(Err(code)));
+            let error = match timeout(READ_TIME_MAX, self.read()).await {
+                Ok(Ok(stored)) => {
+                    answer_from(stored, &self.settings, &mut batch);
+                    continue;
+                }
+                Ok(Err(error)) => error.to_string(),
+                Err(_) => "the read has timed out".to_owned(),
+            };
+            if error != last_error {
+                tracing::info!(
+                    log = self.log_name,
+                    error,
+                    "cannot read the offsets of Kafka groups"
+                );
+                last_error = error;
             }
+            // The client should wait here if it would only be sent back.
+            let is_owner = (self.is_owner)() == Some(true);
+            let code =
+                if is_owner { Code::CoordinatorLoadInProgress } else { Code::NotCoordinator };
+            batch.drain(..).for_each(|job| _ = job.reply.send(Err(code)));
         }
     }
 

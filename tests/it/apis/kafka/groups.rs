@@ -109,7 +109,7 @@ impl Consumer {
 }
 
 #[test]
-fn any_broker_returns_the_offsets_or_disconnects() {
+fn any_broker_returns_the_offsets_unless_it_is_cut_off() {
     let (mut cluster, brokers) = start(3, &[]);
     Kafka::connect(&brokers[0]).create_topic("t", 1);
     let mut readers =
@@ -125,14 +125,19 @@ fn any_broker_returns_the_offsets_or_disconnects() {
         }
     }
 
+    // The other follower dies first, so that the survivor cannot win an election.
     let survivor = (coordinator + 1) % 3;
-    (0..3).filter(|node| *node != survivor).for_each(|node| cluster.kill_node(node));
-    let kafka = &mut readers[survivor].kafka;
-    kafka.send(9, 2, |out| {
-        out.string("g");
-        out.i32(-1); // All topics.
-    });
-    assert!(kafka.receive().is_none());
+    [(survivor + 1) % 3, coordinator].into_iter().for_each(|node| cluster.kill_node(node));
+    let reader = &mut readers[survivor];
+    assert_eq!(reader.fetch("t"), Err(Code::NotCoordinator.into()));
+    let mut request = Writer::new(7, true);
+    request.tags();
+    request.string("g");
+    request.empty_array();
+    request.bool(true);
+    request.tags();
+    reader.kafka.send(9, 7, |out| out.share(request.into_bytes()));
+    assert!(reader.kafka.receive().is_none());
 }
 
 #[test]
