@@ -20,8 +20,8 @@ use crate::error::Code;
 /// One gateway's coordinator for the consumer groups that share a log.
 ///
 /// A call fails with [`Code::NotCoordinator`] if the gateway does not coordinate the shard, or
-/// stops doing so. In the second case the call may have taken effect. Any gateway can fetch offsets,
-/// so that fails only if the gateway cannot read the shard's log either.
+/// stops doing so. In the second case the call may have taken effect. Any gateway can fetch
+/// offsets, so that fails only if the gateway cannot read the shard's log either.
 #[derive(Debug)]
 pub struct Shard {
     jobs: mpsc::Sender<Job>,

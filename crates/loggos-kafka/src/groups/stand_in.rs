@@ -1,7 +1,7 @@
 //! Reads committed offsets from a shard's log, at a gateway that does not coordinate the shard.
 //!
 //! Kafka answers `NOT_COORDINATOR` instead, but librdkafka does not recover from that: its consumer
-//! never reads the partitions that it asked about, and its admin client keeps asking the same broker.
+//! never reads the partitions that it asked about, and its admin client never looks elsewhere.
 
 use std::time::Duration;
 
