@@ -440,6 +440,14 @@ fn follower_on_a_slow_link_catches_up() {
     clean(run(86_419_036, &Limits::default()));
 }
 
+/// A lost index was never rebuilt, because a failed upload had another timestamp for a gap.
+#[test]
+fn index_is_rebuilt_although_uploads_differ_in_their_gaps() {
+    let limits = Limits { focus: Some(Focus::Transactions), ..Limits::default() };
+    let report = clean(run(91_003_120, &limits));
+    assert!(report.coverage.get(Fault::StoreLosesIndex) > 0);
+}
+
 #[test]
 fn threads_change_nothing() {
     let run = |threads| {

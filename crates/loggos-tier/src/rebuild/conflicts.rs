@@ -4,12 +4,14 @@
 //! the cluster writes different records at the same positions. Below feature level 7 the writers of
 //! objects are not recorded, so only such a difference reveals the clone's objects.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use loggos_base::Position;
-use loggos_base::records::Piece;
+use loggos_base::records::{CompressedBlock, Piece};
 use loggos_io::tier::{RecordBlock, TierError, TierErrorKind, TierView};
+use loggos_protocol::sparse::SparseBlock;
 
 use crate::format::Flaw;
 use crate::format::block::decode_block;
@@ -73,14 +75,35 @@ async fn read_block(objects: &Objects, entry: &Entry) -> Result<Option<RecordBlo
     }
 }
 
-/// Maps each position in `block` to its record's timestamp, and to the stored data (a single record
-/// or a compressed batch) that starts at that position, if any.
-fn records(block: &RecordBlock) -> BTreeMap<Position, (u64, Option<Piece<'_>>)> {
+/// What a block stores at a position.
+enum Content<'a> {
+    Record(Cow<'a, [u8]>),
+    /// The first record of a compressed batch.
+    Batch(CompressedBlock<'a>),
+    /// A later record of such a batch.
+    Continued,
+}
+
+/// Maps the position of each record in `block` to its timestamp and content. Gaps are left out,
+/// because cleaning may merge them and change their timestamps between two uploads.
+fn records(block: &RecordBlock) -> BTreeMap<Position, (u64, Content<'_>)> {
     let mut records = BTreeMap::new();
     for (first, arrival, bytes) in block.iter() {
-        let mut pieces = Piece::all(bytes);
+        let mut add = |offset: u32, content| {
+            records.insert(first.plus(offset.into()), (arrival.timestamp_ms, content));
+        };
+        if let Some(sparse) = SparseBlock::parse(bytes) {
+            for (offset, record) in sparse.decode().unwrap_or_default().iter() {
+                add(offset, Content::Record(record.to_vec().into()));
+            }
+            continue;
+        }
+        let mut pieces = Piece::all(bytes).map(|piece| match piece {
+            Piece::Record(record) => Content::Record(record.into()),
+            Piece::Compressed(batch) => Content::Batch(batch),
+        });
         for offset in 0..arrival.records {
-            records.insert(first.plus(offset.into()), (arrival.timestamp_ms, pieces.next()));
+            add(offset, pieces.next().unwrap_or(Content::Continued));
         }
     }
     records
@@ -89,16 +112,60 @@ fn records(block: &RecordBlock) -> BTreeMap<Position, (u64, Option<Piece<'_>>)> 
 /// The last position at which two blocks disagree. If a trim has shortened a compressed batch in
 /// only one block, the bytes differ anyway, so that batch's records are compared by timestamp only.
 fn last_difference(one: &RecordBlock, other: &RecordBlock) -> Option<Position> {
-    let others = records(other);
-    records(one).into_iter().rev().find_map(|(position, (timestamp_ms, piece))| {
-        let (other_ms, other_piece) = *others.get(&position)?;
-        let differs = match piece.zip(other_piece) {
-            Some((Piece::Record(one), Piece::Record(other))) => one != other,
-            Some((Piece::Compressed(one), Piece::Compressed(other))) => {
-                one.records == other.records && one != other
-            }
-            _ => false,
-        };
-        (differs || timestamp_ms != other_ms).then_some(position)
-    })
+    let shared = one.first.max(other.first)..one.end().min(other.end());
+    let (ones, others) = (records(one), records(other));
+    let differs = |position: &Position| match (ones.get(position), others.get(position)) {
+        (Some((one_ms, _)), Some((other_ms, _))) if one_ms != other_ms => true,
+        (Some((_, Content::Record(one))), Some((_, Content::Record(other)))) => one != other,
+        (Some((_, Content::Batch(one))), Some((_, Content::Batch(other)))) => {
+            one.records == other.records && one != other
+        }
+        // Only decided records are uploaded, so a cluster never has a gap in place of its record.
+        (one, other) => one.is_some() != other.is_some(),
+    };
+    let positions = ones.keys().chain(others.keys()).copied();
+    positions.filter(|position| shared.contains(position) && differs(position)).max()
+}
+
+#[cfg(test)]
+mod tests {
+    use loggos_base::LogId;
+    use loggos_base::records::push_record;
+    use loggos_io::tier::Arrival;
+    use loggos_protocol::sparse::Survivors;
+
+    use super::*;
+
+    /// A block with a position for each letter, where `-` stands for a removed record.
+    fn block(letters: &str, timestamp_ms: u64) -> RecordBlock {
+        let (mut survivors, records) = (Survivors::default(), letters.len() as u32);
+        for (offset, letter) in (0..).zip(letters.bytes()).filter(|(_, letter)| *letter != b'-') {
+            let mut record = Vec::new();
+            push_record(&mut record, &[letter]);
+            survivors.push(offset, &record);
+        }
+        let mut data = Vec::new();
+        if letters.contains('-') {
+            survivors.encode(records, 0, false, &mut data);
+        } else {
+            data = survivors.plain;
+        }
+        let arrivals = vec![Arrival { records, bytes: data.len() as u32, timestamp_ms }];
+        RecordBlock { log: LogId(1), first: Position(0), arrivals, data: data.into() }
+    }
+
+    #[test]
+    fn a_gap_agrees_with_any_other_gap_but_not_with_a_record() {
+        let cases = [
+            (block("---", 1), block("---", 2), None),
+            (block("ab", 1), block("ab-d", 1), None),
+            (block("abc", 1), block("a-c", 1), Some(1)),
+            (block("ab", 1), block("ax-", 1), Some(1)),
+            (block("a--", 1), block("a-", 2), Some(0)),
+        ];
+        for (one, other, expected) in cases {
+            assert_eq!(last_difference(&one, &other), expected.map(Position), "{one:?} {other:?}");
+            assert_eq!(last_difference(&other, &one), expected.map(Position), "{other:?} {one:?}");
+        }
+    }
 }
