@@ -1,10 +1,19 @@
 """rank_records.py BROKERS ID FOLDER: a stream processor for pipeline.py, which counts each key's records in its state."""
 
+import os
 import sys
 
 from quixstreams import Application
 
 brokers, transactional_id, folder = sys.argv[1:]
+
+
+class Worker(Application):
+    def _on_lost(self, *_):
+        """Quix would keep its transaction open, rejoin the group and commit as a valid member, although another
+        worker may have transformed the same records. After this exit, the restart aborts that transaction."""
+        print("exiting, because the partitions are lost", flush=True)
+        os._exit(1)
 
 
 def rank(value, state):
@@ -13,10 +22,10 @@ def rank(value, state):
     return f"{value} {count}"
 
 
-app = Application(brokers, consumer_group="pipeline", auto_offset_reset="earliest", state_dir=folder, loglevel="INFO",
-                  processing_guarantee="exactly-once", commit_interval=0.1,
-                  consumer_extra_config={"session.timeout.ms": 6000, "heartbeat.interval.ms": 1000},
-                  producer_extra_config={"transactional.id": transactional_id, "transaction.timeout.ms": 15_000})
+app = Worker(brokers, consumer_group="pipeline", auto_offset_reset="earliest", state_dir=folder, loglevel="INFO",
+             processing_guarantee="exactly-once", commit_interval=0.1,
+             consumer_extra_config={"session.timeout.ms": 6000, "heartbeat.interval.ms": 1000},
+             producer_extra_config={"transactional.id": transactional_id, "transaction.timeout.ms": 15_000})
 ranked = app.dataframe(app.topic("input", value_deserializer="str")).apply(rank, stateful=True)
 ranked.to_topic(app.topic("output", value_serializer="str"), key=str.encode)
 app.run()
