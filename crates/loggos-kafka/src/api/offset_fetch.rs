@@ -19,7 +19,7 @@ use crate::wire::{Decoded, Reader, Writer};
 const CONCURRENCY: usize = 32;
 /// librdkafka sends at least this version. KafkaJS does not, and needs an error instead of a
 /// disconnection to look for the coordinator again.
-const LIBRDKAFKA_VERSION_MIN: i16 = 7;
+const DISCONNECT_VERSION_MIN: i16 = 7;
 
 pub(super) struct OffsetFetch {
     /// One query per consumer group. Exactly one before version 8.
@@ -119,7 +119,7 @@ impl Call for OffsetFetch {
             results.extend(join_all(fetches).await);
         }
         // librdkafka's consumer gives up after this error, but retries after a disconnection.
-        if out.version >= LIBRDKAFKA_VERSION_MIN
+        if out.version >= DISCONNECT_VERSION_MIN
             && matches!(results[..], [Err(Code::NotCoordinator)])
         {
             return caller.must_reconnect.store(true, Ordering::Relaxed);

@@ -36,6 +36,7 @@ impl StandIn {
             let error = match timeout(READ_TIME_MAX, self.read()).await {
                 Ok(Ok(stored)) => {
                     answer_from(stored, &self.settings, &mut batch);
+                    last_error.clear();
                     continue;
                 }
                 Ok(Err(error)) => error.to_string(),
