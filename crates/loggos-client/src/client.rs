@@ -113,6 +113,8 @@ impl Inner {
 pub struct Client {
     inner: Arc<Inner>,
     log: LogId,
+    /// How long an append may wait behind others that succeed. Zero adds nothing to its timeout.
+    queue_timeout_ms: u32,
 }
 
 /// Why [`Client::perform`] failed to get a definite reply.
@@ -239,7 +241,7 @@ impl Client {
             idle_ids: IdleIds::default(),
             draws: AtomicU64::new(0),
         };
-        Client { inner: Arc::new(inner), log: LogId(0) }
+        Client { inner: Arc::new(inner), log: LogId(0), queue_timeout_ms: 0 }
     }
 
     /// Closes the client's session, so that the cluster need not keep it until it times out. Waits
@@ -282,7 +284,7 @@ impl Client {
     /// # }
     /// ```
     pub fn of_log(&self, log: LogId) -> Client {
-        Client { inner: self.inner.clone(), log }
+        Client { inner: self.inner.clone(), log, queue_timeout_ms: 0 }
     }
 
     /// Returns a client for a group, for calls that do not concern a log, such as
@@ -501,6 +503,17 @@ impl Client {
         self.inner.withdraws_cancelled.store(true, Ordering::Relaxed);
     }
 
+    /// Lets the appends of this handle wait up to `queue_timeout` for their turn, even beyond the
+    /// client's timeout, as long as the appends ahead of them keep succeeding.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_queue_timeout(self, queue_timeout: Duration) -> Client {
+        Client {
+            queue_timeout_ms: queue_timeout.as_millis().try_into().unwrap_or(u32::MAX),
+            ..self
+        }
+    }
+
     /// Gives up the order between different logs, for this client and its clones. Small appends to
     /// a quiet log can then pass bulk data for other logs, on a second connection to the group.
     /// This suits a client that serves independent writers. Call it before the first append.
@@ -561,7 +574,9 @@ impl Client {
         headers: BlockHeaders,
     ) -> QueuedAppend {
         let (deadline, (reply, answer)) = (self.deadline(), oneshot::channel());
-        let job = Job { ask, headers, deadline, mark: 0, reply };
+        let queue_deadline = (self.queue_timeout_ms > 0)
+            .then(|| Instant::now() + Duration::from_millis(self.queue_timeout_ms.into()));
+        let job = Job { ask, headers, deadline, queue_deadline, mark: 0, reply };
         let why = match self.end().send(&self.inner, job, has_session).await {
             Ok(()) => return QueuedAppend(answer),
             Err(error) => error.to_string(),

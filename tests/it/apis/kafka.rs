@@ -16,6 +16,7 @@ mod quotas;
 mod records;
 mod security;
 mod settings;
+mod slow_cluster;
 mod stored_batches;
 mod topics;
 mod transactions;

@@ -53,6 +53,8 @@ pub(crate) struct Job {
     pub(crate) ask: AppendRequest,
     pub(crate) headers: BlockHeaders,
     pub(crate) deadline: Instant,
+    /// Until this time, each success of an earlier append restarts this one's timeout.
+    pub(crate) queue_deadline: Option<Instant>,
     pub(crate) mark: Mark,
     pub(crate) reply: oneshot::Sender<AppendResult>,
 }
@@ -302,7 +304,14 @@ mod tests {
             let (log, records, block) = (LogId(*log), letters.len() as u32, block(letters).into());
             let ask = AppendRequest { log, if_tail: None, fence: None, records, block };
             (
-                Job { ask, headers: BlockHeaders::NONE, deadline: Instant::now(), mark: 0, reply },
+                Job {
+                    ask,
+                    headers: BlockHeaders::NONE,
+                    deadline: Instant::now(),
+                    queue_deadline: None,
+                    mark: 0,
+                    reply,
+                },
                 answer,
             )
         };

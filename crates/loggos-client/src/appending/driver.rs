@@ -54,8 +54,10 @@ pub(crate) struct Driver {
     /// When sending last resumed after a pause or a reconnect. Latency samples exclude earlier
     /// time, which says nothing about the node's speed.
     flowing_since: Instant,
+    /// When an append last succeeded.
+    succeeded_at: Option<Instant>,
     /// Appends that the queue has no room for yet. Their deadlines are in order, because all calls
-    /// of a client have the same timeout.
+    /// of a client have the same timeout. Only the first one's is ever extended.
     backlog: VecDeque<Job>,
     backoff: Backoff,
     /// When the current backoff ends and the unanswered appends are resent.
@@ -94,6 +96,7 @@ impl Driver {
             queued_parts: 0,
             spanning: Spanning::default(),
             flowing_since: Instant::now(),
+            succeeded_at: None,
             link,
             second,
             jobs,
@@ -179,7 +182,8 @@ impl Driver {
             self.backlog.retain(|job| !job.reply.is_closed());
         }
         let now = Instant::now();
-        self.fail_backlog_before(now + self.window.time_needed());
+        let send_by = now + self.window.time_needed();
+        self.fail_backlog_before(send_by, now);
         let may_span = self.backlog.len() > 1 && !self.link.compresses();
         if may_span {
             self.spanning.observe(now, &self.backlog);
@@ -198,6 +202,8 @@ impl Driver {
             self.queued_parts += callers.parts as u64;
             callers.queued = Some(Queued { at: now, bytes, parts_before });
             self.queue.push_batch(callers, request, headers);
+            // The next append may need its own extension, or be too late for one.
+            self.fail_backlog_before(send_by, now);
         }
     }
 
@@ -213,8 +219,9 @@ impl Driver {
         self.settled.fetch_max(callers.mark, Ordering::Release);
         callers.teach(&mut self.planner, results);
         "the cluster answers, but too slowly".clone_into(&mut self.last_failure);
+        let now = *self.succeeded_at.insert(Instant::now());
         if let Some(Queued { at, bytes, .. }) = &callers.queued {
-            let took = self.flowing_since.max(*at).elapsed();
+            let took = now - self.flowing_since.max(*at);
             let unanswered = (self.queued_bytes - bytes.start) as usize;
             self.window.on_answer((bytes.end - bytes.start) as usize, took, unanswered);
         }
@@ -488,12 +495,21 @@ impl Driver {
             let why = self.last_failure.clone();
             self.fail_oldest(AppendError::Unavailable(ClientError::Unavailable { why }));
         }
-        self.fail_backlog_before(now);
+        self.fail_backlog_before(now, now);
     }
 
-    /// Fails the appends in the backlog whose deadlines are at or before `until`.
-    fn fail_backlog_before(&mut self, until: Instant) {
-        while self.backlog.front().is_some_and(|job| job.deadline <= until) {
+    /// Fails the appends in the backlog whose deadlines are at or before `until`. Before its
+    /// `queue_deadline`, an append's timeout counts from the last success.
+    fn fail_backlog_before(&mut self, until: Instant, now: Instant) {
+        while let Some(job) = self.backlog.front_mut() {
+            if job.queue_deadline.is_some_and(|end| now < end)
+                && let Some(succeeded_at) = self.succeeded_at
+            {
+                job.deadline = job.deadline.max(succeeded_at + self.link.options.operation_timeout);
+            }
+            if job.deadline > until {
+                return;
+            }
             let Some(job) = self.backlog.pop_front() else { return };
             let why = format!("too many queued appends: {}", self.last_failure);
             let error = AppendError::Unavailable(ClientError::Unavailable { why });

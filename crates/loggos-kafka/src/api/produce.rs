@@ -116,12 +116,14 @@ impl Produce {
         received_at: Instant,
     ) -> Result<StartedProduce, Failure> {
         let began_at = Instant::now();
+        let queue_deadline = began_at + self.timeout * 3 / 4;
         let mut appender = Appender {
             caller,
             began_at,
             // A client with `acks=0` never retries, so its requests cannot become stale.
             received_at: self.wants_response.then_some(received_at),
-            quota_deadline: self.wants_response.then(|| began_at + self.timeout * 3 / 4),
+            quota_deadline: self.wants_response.then_some(queue_deadline),
+            queue_deadline,
             throttle: Throttle::default(),
             is_stale: false,
             wants_replicas: self.wants_replicas,

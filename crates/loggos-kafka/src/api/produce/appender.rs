@@ -43,6 +43,9 @@ pub(super) struct Appender<'a> {
     /// Batches that are still waiting for their quota at this time are refused, before the client
     /// times out.
     pub quota_deadline: Option<Instant>,
+    /// A queued batch waits this long for a slow cluster. If it failed sooner, the batches behind
+    /// it could still succeed, and overtake its retry.
+    pub queue_deadline: Instant,
     pub throttle: Throttle,
     pub is_stale: bool,
     /// The request has `acks=all`.
@@ -236,7 +239,9 @@ impl Appender<'_> {
             let throttled_until = turn.and_then(|mut turn| turn.charge(amount));
             self.throttle.throttled_until = self.throttle.throttled_until.max(throttled_until);
         }
-        let (client, records) = (client.of_log(log), block.records);
+        let queue_timeout = self.queue_deadline.saturating_duration_since(Instant::now());
+        let (client, records) =
+            (client.of_log(log).with_queue_timeout(queue_timeout), block.records);
         let (bytes, options) = (block.bytes.into(), block.conditions);
         let queued = match permit {
             Some(permit) => {
