@@ -65,6 +65,11 @@ impl Job {
         self.headers == BlockHeaders::NONE && self.ask.fence.is_none() && self.ask.if_tail.is_none()
     }
 
+    /// Whether the append's time is up, even if those ahead of it keep succeeding.
+    fn has_expired(&self, now: Instant) -> bool {
+        self.deadline <= now && self.queue_deadline.is_none_or(|end| end <= now)
+    }
+
     fn shape(&self) -> AppendShape {
         let AppendRequest { log, if_tail, fence, records, ref block } = self.ask;
         // A producer's batch has its own condition, so it must not join a run. Describing it as an
@@ -113,20 +118,25 @@ pub(crate) struct Callers {
 
 impl Callers {
     /// Takes the longest possible run from the front of `backlog`. The run may span logs only if
-    /// the caller provides the `spanning` builder.
+    /// the caller provides the `spanning` builder. An append that has expired by `now` ends it.
     pub(crate) fn take_run(
         backlog: &mut VecDeque<Job>,
         planner: &RunPlanner,
         spanning: Option<&mut SpanningRun>,
+        now: Instant,
     ) -> Option<(Callers, AppendRequest)> {
         let mut run = planner.begin(backlog.front()?.shape());
         let (guard, mut request) = (backlog[0].headers.guard, backlog[0].ask.clone());
-        let joins = |job: &&Job| job.headers.guard == guard && run.try_add(job.shape());
+        let joins = |job: &&Job| {
+            job.headers.guard == guard && !job.has_expired(now) && run.try_add(job.shape())
+        };
         let count = 1 + backlog.iter().skip(1).take_while(joins).count();
         let changes_log = backlog.get(count).is_some_and(|next| next.ask.log != request.log);
         if let Some(spanning) = spanning.filter(|_| changes_log) {
             spanning.clear();
-            let plain = backlog.iter().take_while(|job| job.headers == BlockHeaders::NONE);
+            let plain = backlog
+                .iter()
+                .take_while(|job| job.headers == BlockHeaders::NONE && !job.has_expired(now));
             let places =
                 Vec::from_iter(plain.map_while(|job| spanning.try_add(planner, job.shape())));
             if places.len() > count {
@@ -188,7 +198,7 @@ impl Callers {
         }
     }
 
-    /// The deadline of the oldest caller, which expires first.
+    /// The deadline of the oldest caller. The others wait at least as long.
     pub(crate) fn deadline(&self) -> Instant {
         self.waiting[0].deadline
     }
@@ -283,6 +293,8 @@ pub(crate) fn fail_oldest(
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use loggos_protocol::{Limits, Sequence, SessionConfig, SessionId, push_record};
 
     use super::*;
@@ -297,29 +309,41 @@ mod tests {
         block
     }
 
-    /// Merges appends, each given by its log and its records.
-    fn merged(appends: &[(u32, &str)]) -> (Callers, AppendRequest, Answers) {
+    const TIMEOUT: Duration = Duration::from_secs(3600);
+
+    /// Queues appends, each given by its log and its records.
+    fn backlog_of(appends: &[(u32, &str)]) -> (VecDeque<Job>, Answers) {
         let job = |(log, letters): &(u32, &str)| {
             let (reply, answer) = oneshot::channel();
             let (log, records, block) = (LogId(*log), letters.len() as u32, block(letters).into());
             let ask = AppendRequest { log, if_tail: None, fence: None, records, block };
-            (
-                Job {
-                    ask,
-                    headers: BlockHeaders::NONE,
-                    deadline: Instant::now(),
-                    queue_deadline: None,
-                    mark: 0,
-                    reply,
-                },
-                answer,
-            )
+            let (headers, deadline) = (BlockHeaders::NONE, Instant::now() + TIMEOUT);
+            (Job { ask, headers, deadline, queue_deadline: None, mark: 0, reply }, answer)
         };
-        let (mut backlog, answers) = appends.iter().map(job).unzip();
+        appends.iter().map(job).unzip()
+    }
+
+    fn take_run(backlog: &mut VecDeque<Job>) -> (Callers, AppendRequest) {
         let (mut planner, spanning) = (RunPlanner::default(), &mut SpanningRun::default());
         planner.set_limits(&Limits::default());
-        let (callers, request) = Callers::take_run(&mut backlog, &planner, Some(spanning)).unwrap();
+        Callers::take_run(backlog, &planner, Some(spanning), Instant::now()).unwrap()
+    }
+
+    fn merged(appends: &[(u32, &str)]) -> (Callers, AppendRequest, Answers) {
+        let (mut backlog, answers) = backlog_of(appends);
+        let (callers, request) = take_run(&mut backlog);
         (callers, request, answers)
+    }
+
+    #[test]
+    fn an_expired_append_does_not_join_a_run() {
+        for second_log in [1, 2] {
+            let (mut backlog, _) = backlog_of(&[(1, "a"), (second_log, "b"), (1, "c"), (1, "d")]);
+            let now = Instant::now();
+            (backlog[1].deadline, backlog[1].queue_deadline) = (now, Some(now + TIMEOUT));
+            (backlog[2].deadline, backlog[2].queue_deadline) = (now, Some(now));
+            assert_eq!(take_run(&mut backlog).1.records, 2);
+        }
     }
 
     #[test]

@@ -54,10 +54,10 @@ pub(crate) struct Driver {
     /// When sending last resumed after a pause or a reconnect. Latency samples exclude earlier
     /// time, which says nothing about the node's speed.
     flowing_since: Instant,
-    /// When an append last succeeded.
+    /// When an append last succeeded before its deadline.
     succeeded_at: Option<Instant>,
-    /// Appends that the queue has no room for yet. Their deadlines are in order, because all calls
-    /// of a client have the same timeout. Only the first one's is ever extended.
+    /// Appends that the queue has no room for yet. All calls of a client have the same timeout, so
+    /// their deadlines are in order, except that the first may have been extended.
     backlog: VecDeque<Job>,
     backoff: Backoff,
     /// When the current backoff ends and the unanswered appends are resent.
@@ -194,6 +194,7 @@ impl Driver {
                 &mut self.backlog,
                 &self.planner,
                 self.spanning.run.as_mut().filter(|_| may_span),
+                now,
             )
         {
             let start = self.queued_bytes;
@@ -219,7 +220,11 @@ impl Driver {
         self.settled.fetch_max(callers.mark, Ordering::Release);
         callers.teach(&mut self.planner, results);
         "the cluster answers, but too slowly".clone_into(&mut self.last_failure);
-        let now = *self.succeeded_at.insert(Instant::now());
+        let now = Instant::now();
+        // A late answer may have waited in the socket while this process was paused.
+        if now < callers.deadline() {
+            self.succeeded_at = Some(now);
+        }
         if let Some(Queued { at, bytes, .. }) = &callers.queued {
             let took = now - self.flowing_since.max(*at);
             let unanswered = (self.queued_bytes - bytes.start) as usize;

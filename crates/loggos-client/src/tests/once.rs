@@ -192,3 +192,38 @@ async fn queued_appends_share_a_request_but_not_with_one_that_may_be_too_large()
     assert_eq!(positions, (Some(1), Some(2), None, Some(3)));
     tokio::task::spawn_blocking(move || join(server)).await.unwrap();
 }
+
+#[tokio::test]
+async fn a_queue_timeout_extends_the_deadline_only_while_appends_succeed() {
+    const ANSWERED: u64 = 30;
+    let (address, server) = alone(|listener, welcome| {
+        let mut served = Served::welcome(&listener, &welcome);
+        served.grant(1);
+        for position in 0..ANSWERED {
+            let got = served.next();
+            std::thread::sleep(Duration::from_millis(100));
+            served.answer(&got.appended(position));
+        }
+        while served.request().is_some() {}
+    });
+    let options = ClientOptions { operation_timeout: Duration::from_secs(2), ..once() };
+    let client = Client::connect([address], options).await.unwrap();
+    let client = client.with_queue_timeout(Duration::from_secs(3600));
+    // Each append fills a run.
+    let mut block = Vec::new();
+    push_record(&mut block, &[7; 60_000]);
+    let mut appends = Vec::new();
+    for _ in 0..2 * ANSWERED {
+        let block = (block.clone().into(), 1);
+        appends
+            .push(client.queue_producer_block(block, AppendOptions::default(), None, None).await);
+    }
+    let last = appends.pop().unwrap();
+    for (position, append) in (0..ANSWERED).zip(appends) {
+        assert_eq!(append.await, Ok(Position(position)));
+    }
+    let result = tokio::time::timeout(TEST_TIMEOUT, last).await.unwrap();
+    assert!(matches!(result, Err(ProduceError::Append(AppendError::Unavailable(_)))), "{result:?}");
+    drop(client);
+    tokio::task::spawn_blocking(move || join(server)).await.unwrap();
+}
