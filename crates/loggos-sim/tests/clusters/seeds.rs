@@ -448,6 +448,12 @@ fn index_is_rebuilt_although_uploads_differ_in_their_gaps() {
     assert!(report.coverage.get(Fault::StoreLosesIndex) > 0);
 }
 
+/// Logs refused transactions for as long as a pass of segment compaction held back their sweep.
+#[test]
+fn a_pass_yields_to_a_sweep_that_appends_wait_for() {
+    clean(run(91_003_365, &Limits { focus: Some(Focus::Transactions), ..Limits::default() }));
+}
+
 #[test]
 fn threads_change_nothing() {
     let run = |threads| {

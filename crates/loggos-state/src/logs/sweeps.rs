@@ -52,6 +52,12 @@ impl Logs {
             && !self.name(log).is_some_and(is_internal)
     }
 
+    /// Whether some log refuses transactional appends until a sweep removes its aborted records.
+    pub fn awaits_erasing(&self) -> bool {
+        let mut logs = self.participant.logs_with_aborts();
+        logs.any(|log| self.participant.is_exhausted(log) && self.needs_erasing(log))
+    }
+
     /// Whether the log has few enough runs for a sweep to begin.
     pub fn can_sweep(&self, log: LogId) -> bool {
         self.kept.may_begin_lap(log)

@@ -185,6 +185,12 @@ impl Participant {
         self.aborted(log).is_some_and(|ranges| ranges.count_below(end) >= enough)
     }
 
+    /// Whether the log has its whole share of ranges, so that appends which add one are refused.
+    pub fn is_exhausted(&self, log: LogId) -> bool {
+        let indexes = &self.indexes.0;
+        indexes.counts.get(&log).is_some_and(|count| *count >= indexes.share())
+    }
+
     /// The logs that have had aborted records.
     pub fn logs_with_aborts(&self) -> impl Iterator<Item = LogId> {
         self.aborted.keys().copied()

@@ -269,7 +269,7 @@ impl Compaction {
             self.disk.observe(now, machine, log);
         }
         if machine.logs().cleanings().count() > 0 && self.is_idle() {
-            self.begin_cleaning(machine);
+            self.begin_cleaning(machine, log);
         }
         let of_clients = log.appended_bytes().saturating_sub(self.appended_bytes);
         if self.cleaner.has_job() {
@@ -381,13 +381,17 @@ impl Compaction {
 
     /// Starts a job of the cleaner if one is due. A running sweep ends the current pass, because
     /// the state machine ignores a pass's copies of a log that is being cleaned.
-    fn begin_cleaning(&mut self, machine: &StateMachine) {
-        self.cleaner.resume(machine.logs());
+    fn begin_cleaning(&mut self, machine: &StateMachine, log: &Log) {
+        let logs = machine.logs();
+        self.cleaner.resume(logs);
+        // A pass can take long, so it yields to a sweep that appends are waiting for.
+        let may_begin = self.pass.is_none() || (!log.is_space_short() && logs.awaits_erasing());
+        // Without room, a survey starts no job. It only tells `status` that a log is waiting.
+        if !self.cleaner.has_job() && (may_begin || !self.disk.has_cleaning_room()) {
+            self.cleaner.survey(logs, self.clocks, &self.disk);
+        }
         if self.cleaner.has_job() {
             self.pass = None;
-        } else if self.pass.is_none() || !self.disk.has_cleaning_room() {
-            // Without room, a survey starts no job. It only tells `status` that a log is waiting.
-            self.cleaner.survey(machine.logs(), self.clocks, &self.disk);
         }
     }
 
