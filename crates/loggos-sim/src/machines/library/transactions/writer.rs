@@ -71,12 +71,15 @@ impl Writer {
         let (host, mut written) = (self.host.clone(), Written::new());
         let Some(mut id) = self.claim(false, 1000).await else { return false };
         let Some(number) = self.join(&id).await else { return false };
-        let mut is_whole = true;
         for log in &host.logs {
-            let appended = self.append(log, Some(id.user)).await;
-            is_whole &= appended.map(|records| written.extend(records)).is_ok();
+            // More aborted records would only delay the sweep that a refused log is waiting for.
+            let Ok(records) = self.append(log, Some(id.user)).await else {
+                self.end(&mut id, number, false, written).await;
+                return false;
+            };
+            written.extend(records);
         }
-        self.end(&mut id, number, is_whole, written).await && is_whole
+        self.end(&mut id, number, true, written).await
     }
 
     fn one_in(&mut self, odds: u64) -> bool {
