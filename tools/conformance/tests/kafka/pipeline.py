@@ -115,6 +115,16 @@ def describe(cluster):
             print(f"{level} offsets of the group: {[it.offset for it in found]}")
 
 
+def describe_ranks(cluster):
+    """Prints the outputs around each partition's first wrong rank, which tell a lost input from a stale state."""
+    values = [message.value().decode() for index in PARTITIONS for message in cluster.read("output", index)]
+    outputs = sorted(tuple(map(int, value.replace(":", " ").split())) for value in values)
+    for partition in PARTITIONS:
+        ranks = [(number, rank) for of, number, rank in outputs if of == partition]
+        if wrong := [index for index, (number, rank) in enumerate(ranks) if rank != number + 1]:
+            print(f"numbers and ranks of input {partition}: {ranks[max(wrong[0] - 3, 0):wrong[0] + 3]}")
+
+
 def run_pipeline(cluster, workers, progress, seconds, rng):
     """Returns the number of records in each partition of the input, once the output has them all."""
     def is_complete():
@@ -133,6 +143,7 @@ def run_pipeline(cluster, workers, progress, seconds, rng):
             wait_for(is_complete, STALL_MAX_S)
         except AssertionError:
             describe(cluster)
+            describe_ranks(cluster)
             raise
         finally:
             stop_feeding.set()
