@@ -384,8 +384,11 @@ impl Compaction {
     fn begin_cleaning(&mut self, machine: &StateMachine, log: &Log) {
         let logs = machine.logs();
         self.cleaner.resume(logs);
-        // A pass can take long, so it yields to a sweep that appends are waiting for.
-        let may_begin = self.pass.is_none() || (!log.is_space_short() && logs.awaits_erasing());
+        // A pass can take long, so it yields to a sweep that appends are waiting for. It goes first
+        // if it has to free space, or to remove unreadable slots at which the sweep would fail.
+        let needs_abandoned = self.abandoned.last() >= Some(&machine.first_needed_slot());
+        let may_yield = !log.is_space_short() && !needs_abandoned;
+        let may_begin = self.pass.is_none() || (may_yield && logs.awaits_erasing());
         // Without room, a survey starts no job. It only tells `status` that a log is waiting.
         if !self.cleaner.has_job() && (may_begin || !self.disk.has_cleaning_room()) {
             self.cleaner.survey(logs, self.clocks, &self.disk);
