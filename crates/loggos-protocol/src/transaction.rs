@@ -334,6 +334,9 @@ pub struct OpenTransaction {
     pub id: String,
     /// The group that decides the transaction.
     pub home: u16,
+    /// Tells it from the other transactions of its id.
+    #[serde(default)]
+    pub number: u64,
     /// For how long it has been open, in milliseconds.
     pub age_ms: u64,
     /// The logs whose readers wait for it, each with the position of its first record there.

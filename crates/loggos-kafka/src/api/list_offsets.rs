@@ -1,11 +1,12 @@
 //! ListOffsets: finds the start or end of a partition, or a record by its timestamp.
 
 pub(super) mod search;
+mod stable;
 
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use loggos_client::{Action, LogId, LogStatus, ReadLevel};
+use loggos_client::{Action, LogId, LogStatus, Position, ReadLevel};
 use tokio::time::{Instant, timeout_at};
 
 use super::call::Call;
@@ -107,7 +108,7 @@ async fn find(
     if isolation == Isolation::Committed && (reads || timestamp_ms == LATEST) {
         let log = caller.app.client.of_log(LogId(status.log));
         let stable =
-            Box::pin(log.stable_position(ReadLevel::ReadIndex)).await.map_err(partition_failure)?;
+            Box::pin(stable::find(&log, Position(status.tail))).await.map_err(partition_failure)?;
         status.tail = stable.0.max(status.first);
         if reads {
             client = caller

@@ -250,6 +250,34 @@ fn committed_consumers_get_only_committed_records() {
     }
 }
 
+/// The end of a partition for `read_committed`, according to ListOffsets.
+fn committed_end(kafka: &mut Kafka, index: i32) -> i64 {
+    let mut response = first_partition(ask(kafka, 2, 6, |out| {
+        out.i32(-1);
+        out.i8(1);
+        one_partition(out, index, |out| {
+            out.i32(-1);
+            out.i64(-1);
+        });
+    }));
+    checked(&mut response).unwrap();
+    response.i64().and(response.i64()).unwrap()
+}
+
+#[test]
+fn the_committed_end_includes_a_transaction_as_soon_as_it_has_ended() {
+    let (_cluster, broker) = start();
+    let (mut producer, kafka) = (Producer::start(&broker, false), &mut Kafka::connect(&broker));
+    for index in 0..PARTITIONS {
+        for offset in 0..5 {
+            assert_eq!(producer.send(index), Ok(offset));
+            assert_eq!(committed_end(kafka, index), offset);
+            producer.end(true).unwrap();
+            assert_eq!(committed_end(kafka, index), offset + 1);
+        }
+    }
+}
+
 #[test]
 fn a_commit_that_overtakes_its_first_batch_may_be_retried_once() {
     let (_cluster, broker) = start();

@@ -204,8 +204,9 @@ impl Server {
         for open in open.into_iter().take(OPEN_LISTED_MAX) {
             let mut listed = OpenTransaction::default();
             (listed.id, listed.home) = (open.transaction.id.clone(), open.home.0);
+            listed.number = open.transaction.number;
             if !may_name(&listed.id) {
-                listed.id = format!("hidden/{}/{}", listed.home, open.transaction.number);
+                listed.id = format!("hidden/{}/{}", listed.home, listed.number);
             }
             listed.age_ms = time_of_day_ms.saturating_sub(open.transaction.began_ms);
             let named = open.firsts().filter_map(|(log, at)| Some((name_of(log)?.into(), at.0)));
