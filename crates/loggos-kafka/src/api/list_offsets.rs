@@ -76,12 +76,14 @@ pub(super) async fn find_all(
     topics: &Wanted,
     isolation: Isolation,
 ) -> Vec<Result<Option<Found>, Code>> {
-    let deadline = Instant::now() + TIME_MAX;
+    let began_at = Instant::now();
+    let deadline = began_at + TIME_MAX;
     let mut results = Vec::new();
     for (name, partitions) in topics {
         for wave in partitions.chunks(CONCURRENCY) {
-            let find =
-                |&(index, time)| timeout_at(deadline, find(caller, name, index, time, isolation));
+            let find = |&(index, time)| {
+                timeout_at(deadline, find(caller, name, index, time, isolation, began_at))
+            };
             for result in join_all(Vec::from_iter(wave.iter().map(find))).await {
                 let result = result.or(Err(Code::NotLeaderOrFollower));
                 results.push(result.and_then(|found| found.map_err(|failure| failure.code)));
@@ -97,6 +99,7 @@ async fn find(
     index: i32,
     timestamp_ms: i64,
     isolation: Isolation,
+    began_at: Instant,
 ) -> Result<Option<Found>, Failure> {
     let reads = !matches!(timestamp_ms, LATEST | EARLIEST | EARLIEST_LOCAL | LATEST_TIERED);
     caller.partition(reads.then_some(Action::Read), topic, index).await?;
@@ -107,8 +110,8 @@ async fn find(
     let mut client = &caller.client;
     if isolation == Isolation::Committed && (reads || timestamp_ms == LATEST) {
         let log = caller.app.client.of_log(LogId(status.log));
-        let stable =
-            Box::pin(stable::find(&log, Position(status.tail))).await.map_err(partition_failure)?;
+        let stable = stable::find(&log, Position(status.tail), began_at + stable::WAIT_MAX);
+        let stable = Box::pin(stable).await.map_err(partition_failure)?;
         status.tail = stable.0.max(status.first);
         if reads {
             client = caller

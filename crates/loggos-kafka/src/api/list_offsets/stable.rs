@@ -1,4 +1,4 @@
-//! Finds the end of a partition for `read_committed`, including every transaction that has ended.
+//! Finds the end of a partition for `read_committed`, once decided outcomes have reached it.
 //!
 //! An outcome reaches the groups of a transaction one by one. A worker may therefore see the
 //! offsets of a transaction while its changelog records are still undecided. If it took the stable
@@ -8,28 +8,41 @@ use std::time::Duration;
 
 use loggos_client::{Client, ClientError, GroupId, Position, ReadLevel};
 use loggos_protocol::transaction::{Stage, TransactionReply, TransactionRequest};
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout_at};
 
-/// Long enough for an election and a repeated delivery. After that, a group that is unavailable
-/// must not keep clients from learning the stable position.
-const WAIT_MAX: Duration = Duration::from_secs(5);
-const POLL_INTERVAL: Duration = Duration::from_millis(10);
+/// How long a request waits in all. That covers an election and a repeated delivery. After that, a
+/// group that is unavailable must not keep clients from learning the stable position.
+pub(super) const WAIT_MAX: Duration = Duration::from_secs(5);
+const POLL_INTERVAL_MIN: Duration = Duration::from_millis(2);
+const POLL_INTERVAL_MAX: Duration = Duration::from_millis(200);
 
-/// Returns the stable position of the client's log. Below `tail`, it first waits for the outcomes
-/// that are decided but have yet to arrive.
-pub(super) async fn find(log: &Client, tail: Position) -> Result<Position, ClientError> {
+/// Returns the stable position of the client's log. Below `tail`, it first waits until `deadline`
+/// for the outcomes that are decided but have yet to arrive.
+pub(super) async fn find(
+    log: &Client,
+    tail: Position,
+    deadline: Instant,
+) -> Result<Position, ClientError> {
     let mut stable = log.stable_position(ReadLevel::ReadIndex).await?;
     let advance = async {
-        while stable < tail && !is_undecided(log, stable).await? {
-            let before = stable;
-            stable = log.stable_position(ReadLevel::ReadIndex).await?;
-            if stable == before {
-                sleep(POLL_INTERVAL).await;
+        while stable < tail {
+            let (before, mut interval) = (stable, POLL_INTERVAL_MIN);
+            let is_undecided = is_undecided(log, before).await?;
+            // If the position has moved meanwhile, that answer may be about a later transaction.
+            loop {
+                stable = log.stable_position(ReadLevel::ReadIndex).await?;
+                if stable != before {
+                    break;
+                } else if is_undecided {
+                    return Ok(());
+                }
+                sleep(interval).await;
+                interval = POLL_INTERVAL_MAX.min(2 * interval);
             }
         }
         Ok::<(), ClientError>(())
     };
-    _ = timeout(WAIT_MAX, advance).await;
+    _ = timeout_at(deadline, advance).await;
     Ok(stable)
 }
 
@@ -41,10 +54,8 @@ async fn is_undecided(log: &Client, stable: Position) -> Result<bool, ClientErro
     };
     // A transaction's first record may have been trimmed.
     let holder = producers.iter().find(|of| of.open_from.is_some_and(|first| first <= stable.0));
-    let Some(holder) = holder else {
-        // Either it has just ended, or it is a native one, which has no producer.
-        return Ok(log.stable_position(ReadLevel::ReadIndex).await? == stable);
-    };
+    // A native transaction has no producer, and is not waited for.
+    let Some(holder) = holder else { return Ok(true) };
     let Some(open) = log.open_in_group(Some(holder.transactor.producer)).await?.pop() else {
         return Ok(false);
     };
