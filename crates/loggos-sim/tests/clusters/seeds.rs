@@ -454,6 +454,14 @@ fn a_pass_yields_to_a_sweep_that_appends_wait_for() {
     clean(run(91_003_365, &Limits { focus: Some(Focus::Transactions), ..Limits::default() }));
 }
 
+/// The log keeps only its last few records, so a read at a random position almost never succeeds.
+#[test]
+fn checklist_reads_follow_a_log_that_is_trimmed_all_the_time() {
+    let limits = Limits { focus: Some(Focus::Changelogs), ..Limits::default() };
+    let report = clean(run(92_001_175, &limits));
+    assert!(report.coverage.get(Fault::LogTrimmed) > 0);
+}
+
 #[test]
 fn threads_change_nothing() {
     let run = |threads| {

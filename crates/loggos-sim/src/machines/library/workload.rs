@@ -246,6 +246,8 @@ struct Log {
     /// Its number within the group.
     number: LogId,
     tail_seen: AtomicU64,
+    /// The latest position that a read has found the log trimmed to.
+    first_seen: AtomicU64,
 }
 
 /// Tries until a node answers.
@@ -279,7 +281,8 @@ pub(super) async fn open_log(client: &Client, setup: &ClientSetup) -> Client {
 /// Runs the workers on the log of `client`.
 pub(super) async fn run(client: Client, setup: ClientSetup, reports: Arc<Reports>) {
     let number = client.log().within_group();
-    let log = Arc::new(Log { client, number, tail_seen: AtomicU64::new(0) });
+    let (tail_seen, first_seen) = (AtomicU64::new(0), AtomicU64::new(0));
+    let log = Arc::new(Log { client, number, tail_seen, first_seen });
     for worker in 0..setup.workers {
         let rng = Rng::new(setup.seed ^ u64::from(worker + 1) << 32);
         let (setup, log, reports) = (setup.clone(), log.clone(), reports.clone());
@@ -401,6 +404,9 @@ async fn read(worker: u32, demand: Demand, log: &Log, reports: &Reports, rng: &m
         Demand::Read(level) => (seen.saturating_sub(rng.below(20)), level, wait_ms),
         _ => (seen, ReadLevel::ReadIndex, u64::from(POLL_WAIT_MS)),
     };
+    // Only a read that succeeds counts for the checklist, and one of a trimmed record never does.
+    let is_wanted = reports.wanted().list.wants(demand);
+    let from = if is_wanted { from.max(log.first_seen.load(Ordering::Relaxed)) } else { from };
     let (from, tail, wait) = (Position(from), Position(0), Duration::from_millis(wait_ms));
     let records_max = 1 + rng.below(READ_RECORDS_MAX) as u32;
     let kind = Kind::Read { from, records_max, level, values: Vec::new(), tail };
@@ -416,6 +422,7 @@ async fn read(worker: u32, demand: Demand, log: &Log, reports: &Reports, rng: &m
         },
         Err(ClientError::Trimmed { first }) => {
             reports.note_trimmed(log.number, from, first);
+            log.first_seen.fetch_max(first.0, Ordering::Relaxed);
             // Others may have appended, and trimmed more than this client has seen.
             log.tail_seen.fetch_max(first.0, Ordering::Relaxed);
             Ended::NoEffect
