@@ -140,9 +140,9 @@ impl Tail {
 
     /// Reads the log's bounds linearizably, and caches them. Fails if the log was deleted.
     pub(crate) async fn look_up(&self, client: &Client, name: &str) -> Result<Bounds, ClientError> {
-        let (found, stable) =
-            tokio::join!(client.find_log(name, ReadLevel::ReadIndex), self.look_up_stable(client));
-        let Some(status) = found?.filter(|status| status.log == self.log.0) else {
+        let log = client.of_log(self.log);
+        let (found, stable) = tokio::join!(log.describe_log(name), self.look_up_stable(client));
+        let Some(status) = found? else {
             let text = format!("the log {name} was deleted");
             return Err(ClientError::Server { code: ErrorCode::NoSuchLog, text });
         };

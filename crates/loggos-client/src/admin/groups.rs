@@ -2,7 +2,7 @@
 
 use loggos_protocol::mail::MailRequest;
 use loggos_protocol::placement::{FEATURE_LEVEL, PlacementReply};
-use loggos_protocol::{GroupId, LogConfig, LogId, RECORD_BYTES_MAX};
+use loggos_protocol::{GroupId, LogConfig, LogId, LogStatus, RECORD_BYTES_MAX};
 
 use crate::client::{Client, bad_answer};
 use crate::error::ClientError;
@@ -64,6 +64,29 @@ impl Client {
             (Reply::LogCreated(log), _) => Ok(log),
             (other, target) => Err(bad_answer(target, &other)),
         }
+    }
+
+    /// Like a linearizable [`Client::find_log`], for the client's own log. It asks only the group
+    /// that holds the log, so the home of a spread log may be unavailable. For such a log, it needs
+    /// an `admin` token.
+    #[doc(hidden)]
+    pub async fn describe_log(&self, name: &str) -> Result<Option<LogStatus>, ClientError> {
+        let log = self.log();
+        let found = if GroupId::of_log_name(name, self.group_count().await?) == log.group() {
+            self.find_own_log(name).await?
+        } else {
+            let asked = MailRequest::DescribeLogs(vec![log.within_group()], true);
+            let (reply, target) = self.ask(&Operation::Mail(Box::new(asked))).await?;
+            if let Reply::Placing(placing) = &reply
+                && let PlacementReply::Logs(logs) = &**placing
+            {
+                logs.first().cloned()
+            } else {
+                return Err(bad_answer(target, &reply));
+            }
+        };
+        // After `recover`, the number may belong to another log.
+        Ok(found.filter(|status| status.log == log.0 && status.name == name))
     }
 
     /// Makes group 0 forward the access tokens to an added group, and returns once that group has

@@ -1,12 +1,12 @@
 //! ListOffsets: finds the start or end of a partition, or a record by its timestamp.
 
 pub(super) mod search;
-mod stable;
+pub(super) mod stable;
 
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use loggos_client::{Action, LogId, LogStatus, Position, ReadLevel};
+use loggos_client::{Action, Client, ClientError, LogId, LogStatus, Position, ReadLevel};
 use tokio::time::{Instant, timeout_at};
 
 use super::call::Call;
@@ -102,15 +102,16 @@ async fn find(
     began_at: Instant,
 ) -> Result<Option<Found>, Failure> {
     let reads = !matches!(timestamp_ms, LATEST | EARLIEST | EARLIEST_LOCAL | LATEST_TIERED);
-    caller.partition(reads.then_some(Action::Read), topic, index).await?;
-    let status = caller.app.client.find_log(&log_name(topic, index), ReadLevel::ReadIndex).await;
+    let (_, log) = caller.partition(reads.then_some(Action::Read), topic, index).await?;
+    let status = look_up(&caller.app.client.of_log(log), &log_name(topic, index)).await;
     let Some(mut status) = status.map_err(partition_failure)? else {
         return Err(Code::UnknownTopicOrPartition.because("the partition's log was deleted"));
     };
     let mut client = &caller.client;
     if isolation == Isolation::Committed && (reads || timestamp_ms == LATEST) {
         let log = caller.app.client.of_log(LogId(status.log));
-        let stable = stable::find(&log, Position(status.tail), began_at + stable::WAIT_MAX);
+        let (tail, deadline) = (Position(status.tail), began_at + stable::WAIT_MAX);
+        let stable = caller.app.outcome_waits.find_stable(&log, tail, deadline);
         let stable = Box::pin(stable).await.map_err(partition_failure)?;
         status.tail = stable.0.max(status.first);
         if reads {
@@ -134,6 +135,15 @@ async fn find(
         _ => return Err(Code::UnsupportedVersion.because("this kind of offset is unknown")),
     };
     found.map_err(partition_failure)
+}
+
+/// Returns the status of a partition's log, or of its successor if the topic has just been created
+/// again. Only the latter needs the home of the log's name.
+async fn look_up(log: &Client, name: &str) -> Result<Option<LogStatus>, ClientError> {
+    match log.describe_log(name).await? {
+        None => Box::pin(log.find_log(name, ReadLevel::ReadIndex)).await,
+        found => Ok(found),
+    }
 }
 
 async fn first_local(caller: &Caller, log: &LogStatus) -> Result<u64, Failure> {

@@ -1,9 +1,9 @@
 //! Transactions in both generations of Kafka's protocol, with their offsets and isolation levels.
 
 use std::io::{ErrorKind, Read};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use loggos_client::{ProducerBatch, ReadLevel};
+use loggos_client::{GroupId, LogId, ProducerBatch, ReadLevel};
 use loggos_kafka::Code;
 use loggos_kafka::records::BatchWriter;
 use loggos_kafka::wire::{Reader, Writer};
@@ -11,7 +11,7 @@ use loggos_protocol::internal_logs::KAFKA_GROUPS_PREFIX;
 use loggos_protocol::kafka::fields::{Header, TRANSACTION_FLAGS, at};
 
 use super::client::{Kafka, batch, record, start_formatted};
-use crate::harness::{Cluster, free_address, wait_for};
+use crate::harness::{Cluster, free_address, secure, wait_for};
 
 const ID: &str = "app";
 const GROUP: &str = "workers";
@@ -276,6 +276,49 @@ fn the_committed_end_includes_a_transaction_as_soon_as_it_has_ended() {
             assert_eq!(committed_end(kafka, index), offset + 1);
         }
     }
+}
+
+#[test]
+fn a_partition_stays_readable_without_the_homes_of_its_name_and_its_transaction() {
+    const HOMES: u16 = 5;
+    const INDEX: i32 = 1;
+    let home = GroupId::of_log_name(&format!("kafka-transactions/{ID}"), HOMES);
+    let name = format!("kafka/t/{INDEX}");
+    assert_eq!(GroupId::of_log_name(&name, HOMES), home);
+
+    secure::choose(None);
+    let mut cluster = Cluster::formatted_with(3, &["--groups", "5", "--segment-bytes", "4194304"]);
+    let broker = free_address();
+    cluster.start_node_with(0, &["--kafka", &broker]);
+    (1..3).for_each(|index| cluster.start_node(index));
+    wait_for("placement is on", || cluster.command("cluster set --replicas 3 --groups 6").ok());
+    let client = cluster.client();
+    wait_for("a group is added", || {
+        client.block_on(async |it| it.cluster_map().await).ok()??.log_groups().nth(HOMES.into())
+    });
+    cluster.command("cluster set --moves off").unwrap();
+    for from in [2, 3] {
+        cluster.join();
+        let command = format!("group move {home} --from {from} --to {}", from + 2);
+        wait_for("the replica has moved", || cluster.command(&command).ok());
+    }
+    let kafka = &mut Kafka::connect(&broker);
+    kafka.create_topic("t", PARTITIONS);
+    let log = client.find_log(&name, ReadLevel::ReadIndex).unwrap().unwrap().log;
+    assert_ne!(LogId(log).group(), home);
+    let mut producer = Producer::start(&broker, false);
+    assert_eq!(producer.send(INDEX), Ok(0));
+
+    (3..5).for_each(|index| cluster.kill_node(index));
+    assert_eq!(fetch(kafka, INDEX, false).1, [0]);
+    // Only the first request waits for the transaction's home. If all did, they would take 100 s.
+    let began_at = Instant::now();
+    (0..20).for_each(|_| assert_eq!(committed_end(kafka, INDEX), 0));
+    assert!(began_at.elapsed() < Duration::from_secs(50));
+
+    (3..5).for_each(|index| cluster.start_node(index));
+    producer.end(true).unwrap();
+    wait_for("the commit arrives", || (committed_end(kafka, INDEX) == 1).then_some(()));
 }
 
 #[test]

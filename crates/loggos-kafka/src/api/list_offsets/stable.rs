@@ -3,11 +3,16 @@
 //! An outcome reaches the groups of a transaction one by one. A worker may therefore see the
 //! offsets of a transaction while its changelog records are still undecided. If it took the stable
 //! position for the changelog's end, it would continue with an outdated state.
+//!
+//! Some clients send a request for each partition, and their fetches queue up behind those. So the
+//! time limit applies to each cause of delay as well as to each request.
 
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use loggos_client::{Client, ClientError, GroupId, Position, ReadLevel};
-use loggos_protocol::transaction::{Stage, TransactionReply, TransactionRequest};
+use loggos_protocol::transaction::{OpenTransaction, Stage, TransactionReply, TransactionRequest};
+use rustc_hash::FxHashMap;
 use tokio::time::{Instant, sleep, timeout_at};
 
 /// How long a request waits in all. That covers an election and a repeated delivery. After that, a
@@ -16,49 +21,127 @@ pub(super) const WAIT_MAX: Duration = Duration::from_secs(5);
 const POLL_INTERVAL_MIN: Duration = Duration::from_millis(2);
 const POLL_INTERVAL_MAX: Duration = Duration::from_millis(200);
 
-/// Returns the stable position of the client's log. Below `tail`, it first waits until `deadline`
-/// for the outcomes that are decided but have yet to arrive.
-pub(super) async fn find(
-    log: &Client,
-    tail: Position,
-    deadline: Instant,
-) -> Result<Position, ClientError> {
-    let mut stable = log.stable_position(ReadLevel::ReadIndex).await?;
-    let advance = async {
-        while stable < tail {
-            let (before, mut interval) = (stable, POLL_INTERVAL_MIN);
-            let is_undecided = is_undecided(log, before).await?;
-            // If the position has moved meanwhile, that answer may be about a later transaction.
-            loop {
-                stable = log.stable_position(ReadLevel::ReadIndex).await?;
-                if stable != before {
-                    break;
-                } else if is_undecided {
-                    return Ok(());
-                }
-                sleep(interval).await;
-                interval = POLL_INTERVAL_MAX.min(2 * interval);
-            }
-        }
-        Ok::<(), ClientError>(())
-    };
-    _ = timeout_at(deadline, advance).await;
-    Ok(stable)
+/// What a request waits for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+enum Awaited {
+    /// An answer from the home of a transaction.
+    Answer { home: GroupId },
+    /// An outcome that is on its way from the home to the group of the log.
+    Outcome { home: GroupId, to: GroupId },
 }
 
-/// Whether the transaction that holds up the log at `stable` is still open at its home.
-async fn is_undecided(log: &Client, stable: Position) -> Result<bool, ClientError> {
+/// The waits that requests have given up, each with the time when it began. They continue in the
+/// background, and are forgotten as soon as they end.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct OutcomeWaits(Arc<Mutex<FxHashMap<Awaited, Instant>>>);
+
+impl OutcomeWaits {
+    /// Returns the stable position of the client's log. Below `tail`, it first waits until
+    /// `deadline` for the outcomes that are decided but have yet to arrive.
+    pub(super) async fn find_stable(
+        &self,
+        log: &Client,
+        tail: Position,
+        deadline: Instant,
+    ) -> Result<Position, ClientError> {
+        let mut stable = log.stable_position(ReadLevel::ReadIndex).await?;
+        while stable < tail {
+            match self.advance(log, stable, deadline).await {
+                Some(moved) if moved != stable => stable = moved,
+                _ => break,
+            }
+        }
+        Ok(stable)
+    }
+
+    /// Reads the stable position again, after waiting for the transaction that holds up the log at
+    /// `stable` if that has ended. Returns `None` after an error or a timeout.
+    async fn advance(&self, log: &Client, stable: Position, deadline: Instant) -> Option<Position> {
+        let holder = timeout_at(deadline, find_holder(log, stable)).await.ok()?.ok()?;
+        if let Some((producer, open)) = holder {
+            let (home, to, number) = (GroupId(open.home), log.log().group(), open.number);
+            let (at_home, own) = (log.of_group(home), log.clone());
+            let ask = move || has_ended(at_home.clone(), open.clone());
+            if self.wait(Awaited::Answer { home }, deadline, ask).await? {
+                let poll = move || await_outcome(own.clone(), producer, number);
+                self.wait(Awaited::Outcome { home, to }, deadline, poll).await?;
+            }
+        }
+        // Even if the holder was open, it may be a later transaction than the one at `stable`.
+        timeout_at(deadline, log.stable_position(ReadLevel::ReadIndex)).await.ok()?.ok()
+    }
+
+    /// Runs `attempt` until `deadline`, or until an earlier wait for the same thing has lasted
+    /// [`WAIT_MAX`].
+    async fn wait<T, F>(
+        &self,
+        awaited: Awaited,
+        deadline: Instant,
+        attempt: impl Fn() -> F + Send + 'static,
+    ) -> Option<T>
+    where
+        F: Future<Output = Result<T, ClientError>> + Send,
+    {
+        let now = Instant::now();
+        let began_at = self.lock().get(&awaited).copied().unwrap_or(now);
+        let deadline = deadline.min(began_at + WAIT_MAX);
+        if deadline <= now {
+            return None;
+        }
+        if let Ok(Ok(result)) = timeout_at(deadline, attempt()).await {
+            return Some(result);
+        }
+        let mut given_up = self.lock();
+        given_up.entry(awaited).or_insert_with(|| {
+            let waits = self.clone();
+            tokio::spawn(async move {
+                while attempt().await.is_err_and(|error| may_pass(&error)) {
+                    sleep(POLL_INTERVAL_MAX).await;
+                }
+                waits.lock().remove(&awaited);
+            });
+            now
+        });
+        None
+    }
+
+    fn lock(&self) -> MutexGuard<'_, FxHashMap<Awaited, Instant>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Whether a later attempt may succeed.
+fn may_pass(error: &ClientError) -> bool {
+    !matches!(error, ClientError::Server { code, .. } if !code.is_retryable())
+}
+
+/// The producer and the transaction that hold up the log at `stable`. A native transaction has no
+/// producer, and is neither found nor waited for.
+async fn find_holder(
+    log: &Client,
+    stable: Position,
+) -> Result<Option<(u64, OpenTransaction)>, ClientError> {
     let asked = TransactionRequest::Producers(log.log());
     let TransactionReply::Producers(producers) = log.ask_transactions(asked).await? else {
-        return Ok(true);
+        return Ok(None);
     };
     // A transaction's first record may have been trimmed.
     let holder = producers.iter().find(|of| of.open_from.is_some_and(|first| first <= stable.0));
-    // A native transaction has no producer, and is not waited for.
-    let Some(holder) = holder else { return Ok(true) };
-    let Some(open) = log.open_in_group(Some(holder.transactor.producer)).await?.pop() else {
-        return Ok(false);
-    };
-    let report = log.of_group(GroupId(open.home)).describe_transaction(&open.id).await?;
-    Ok(report.is_some_and(|of| of.stage == Stage::Open && of.standing.number == open.number))
+    let Some(producer) = holder.map(|of| of.transactor.producer) else { return Ok(None) };
+    Ok(log.open_in_group(Some(producer)).await?.pop().map(|open| (producer, open)))
+}
+
+async fn has_ended(home: Client, open: OpenTransaction) -> Result<bool, ClientError> {
+    let report = home.describe_transaction(&open.id).await?;
+    Ok(report.is_none_or(|of| of.stage != Stage::Open || of.standing.number != open.number))
+}
+
+/// Waits until the producer's transaction with this number is no longer open in the client's group.
+async fn await_outcome(group: Client, producer: u64, number: u64) -> Result<(), ClientError> {
+    let mut interval = POLL_INTERVAL_MIN;
+    while group.open_in_group(Some(producer)).await?.iter().any(|open| open.number == number) {
+        sleep(interval).await;
+        interval = POLL_INTERVAL_MAX.min(2 * interval);
+    }
+    Ok(())
 }

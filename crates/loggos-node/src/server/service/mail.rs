@@ -183,7 +183,8 @@ impl Server {
                 MailRequest::ListGroups | MailRequest::CreateSpread(_) => {}
                 MailRequest::CreateToken(..)
                 | MailRequest::EditToken(_)
-                | MailRequest::FindToken(_) => {
+                | MailRequest::FindToken(_)
+                | MailRequest::DescribeLogs(..) => {
                     if !token.has(Action::Admin) {
                         return Err(denied(token, "administer the cluster"));
                     }
