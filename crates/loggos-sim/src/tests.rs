@@ -1,5 +1,6 @@
 //! Tests that run the production server in small simulated worlds of their own.
 
+mod aborted_ranges;
 mod access;
 mod clocks;
 mod conformance;

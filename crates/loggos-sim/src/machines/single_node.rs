@@ -33,7 +33,13 @@ pub(crate) fn start_with_segments(group_count: u16, segment_bytes: u64) -> (Vec<
 /// Like [`start`] with one group, for a cluster that has yet to be founded.
 #[cfg(test)]
 pub(crate) fn start_blank() -> (Vec<Server>, SimIo) {
-    open(format(1, SEGMENT_BYTES), 0, None)
+    open(format(1, SEGMENT_BYTES), 0, None, |_| {})
+}
+
+/// Like [`start`] with one group, whose options `adjust` may change.
+#[cfg(test)]
+pub(crate) fn start_adjusted(adjust: fn(&mut NodeOptions)) -> (Vec<Server>, SimIo) {
+    open(format(1, SEGMENT_BYTES), 0, Some(ClusterId(1)), adjust)
 }
 
 fn format(group_count: u16, segment_bytes: u64) -> SimDisk {
@@ -56,10 +62,15 @@ fn format(group_count: u16, segment_bytes: u64) -> SimDisk {
 /// Starts the server of each group at time 1, on a disk that [`start`] has formatted. The host's
 /// time of day is ahead by `offset_ms`.
 pub(crate) fn restart(disk: SimDisk, offset_ms: i64) -> (Vec<Server>, SimIo) {
-    open(disk, offset_ms, Some(ClusterId(1)))
+    open(disk, offset_ms, Some(ClusterId(1)), |_| {})
 }
 
-fn open(disk: SimDisk, offset_ms: i64, cluster: Option<ClusterId>) -> (Vec<Server>, SimIo) {
+fn open(
+    disk: SimDisk,
+    offset_ms: i64,
+    cluster: Option<ClusterId>,
+    adjust: fn(&mut NodeOptions),
+) -> (Vec<Server>, SimIo) {
     let mut io = SimIo::new(disk, Port::new(HostId(0)), Instant(1));
     io.time_of_day_offset_ms = offset_ms;
     io.begin_turn(Time(1), Instant(1));
@@ -76,6 +87,7 @@ fn open(disk: SimDisk, offset_ms: i64, cluster: Option<ClusterId>) -> (Vec<Serve
         options.log.spare_segments = 1;
         options.cache_bytes_max = 64 * KIB;
         options.append_bytes_max = 8 * KIB;
+        adjust(&mut options);
         io.group = group;
         let node = Node::open(&mut io, options).expect("a formatted log is opened");
         Server::new(node, pool, Instant(1), ResourceStatus::default)

@@ -384,10 +384,10 @@ impl Compaction {
     fn begin_cleaning(&mut self, machine: &StateMachine, log: &Log) {
         let logs = machine.logs();
         self.cleaner.resume(logs);
-        // A pass can take long, so it yields to a sweep that appends are waiting for. It goes first
-        // if it has to free space, or to remove unreadable slots at which the sweep would fail.
-        let needs_abandoned = self.abandoned.last() >= Some(&machine.first_needed_slot());
-        let may_yield = !log.is_space_short() && !needs_abandoned;
+        // A pass can take long, so it yields to a sweep that appends are waiting for. An urgent one
+        // does not: sweeps may keep coming without erasing anything, and each adds its copies to
+        // the disk. A pass is also urgent until it has removed the abandoned slots.
+        let may_yield = !self.is_urgent && !log.is_space_short();
         let may_begin = self.pass.is_none() || (may_yield && logs.awaits_erasing());
         // Without room, a survey starts no job. It only tells `status` that a log is waiting.
         if !self.cleaner.has_job() && (may_begin || !self.disk.has_cleaning_room()) {
