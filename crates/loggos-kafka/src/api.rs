@@ -64,7 +64,6 @@ pub(crate) use call::Call;
 pub(crate) use fetch::{Fetch, Rotation};
 pub(crate) use first_batches::FirstBatches;
 pub(crate) use list_offsets::search::Search;
-pub(crate) use list_offsets::stable::OutcomeWaits;
 pub(crate) use produce::{Produce, RefusedPartitions, StartedProduce};
 pub(crate) use sasl::{Hash, Mechanism, SaslAuthenticate, SaslHandshake};
 pub(crate) use topic_changes::{Change, Changes};

@@ -10,10 +10,10 @@ use tokio::sync::{Notify, OnceCell};
 use tokio::time::sleep;
 
 use crate::accounts::Accounts;
-use crate::api::OutcomeWaits;
 use crate::brokers::Brokers;
 use crate::groups::Groups;
 use crate::options::KafkaOptions;
+use crate::outcome_waits::OutcomeWaits;
 use crate::own_replicas::OwnReplicas;
 use crate::tails::{Pollers, Tails, poll_options};
 use crate::time_bounds::TimeBounds;

@@ -28,6 +28,7 @@ mod last_join;
 pub mod leadership;
 pub mod operator;
 mod options;
+mod outcome_waits;
 mod own_replicas;
 mod pacer;
 pub mod records;

@@ -1,7 +1,6 @@
 //! ListOffsets: finds the start or end of a partition, or a record by its timestamp.
 
 pub(super) mod search;
-pub(super) mod stable;
 
 use std::time::Duration;
 
@@ -13,6 +12,7 @@ use super::call::Call;
 use crate::caller::{Caller, partition_failure};
 use crate::error::{Code, Failure};
 use crate::isolation::Isolation;
+use crate::outcome_waits;
 use crate::topics::log_name;
 use crate::wire::{Decoded, Reader, Writer};
 use search::{Found, Search};
@@ -110,7 +110,7 @@ async fn find(
     let mut client = &caller.client;
     if isolation == Isolation::Committed && (reads || timestamp_ms == LATEST) {
         let log = caller.app.client.of_log(LogId(status.log));
-        let (tail, deadline) = (Position(status.tail), began_at + stable::WAIT_MAX);
+        let (tail, deadline) = (Position(status.tail), began_at + outcome_waits::WAIT_MAX);
         let stable = caller.app.outcome_waits.find_stable(&log, tail, deadline);
         let stable = Box::pin(stable).await.map_err(partition_failure)?;
         status.tail = stable.0.max(status.first);

@@ -17,15 +17,15 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 /// How long a request waits in all. That covers an election and a repeated delivery. After that, a
 /// group that is unavailable must not keep clients from learning the stable position.
-pub(super) const WAIT_MAX: Duration = Duration::from_secs(5);
+pub(crate) const WAIT_MAX: Duration = Duration::from_secs(5);
 const POLL_INTERVAL_MIN: Duration = Duration::from_millis(2);
 const POLL_INTERVAL_MAX: Duration = Duration::from_millis(200);
 
 /// What a request waits for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 enum Awaited {
-    /// An answer from the home of a transaction.
-    Answer { home: GroupId },
+    /// A reply from the home of a transaction.
+    Reply { home: GroupId },
     /// An outcome that is on its way from the home to the group of the log.
     Outcome { home: GroupId, to: GroupId },
 }
@@ -38,7 +38,7 @@ pub(crate) struct OutcomeWaits(Arc<Mutex<FxHashMap<Awaited, Instant>>>);
 impl OutcomeWaits {
     /// Returns the stable position of the client's log. Below `tail`, it first waits until
     /// `deadline` for the outcomes that are decided but have yet to arrive.
-    pub(super) async fn find_stable(
+    pub(crate) async fn find_stable(
         &self,
         log: &Client,
         tail: Position,
@@ -62,7 +62,7 @@ impl OutcomeWaits {
             let (home, to, number) = (GroupId(open.home), log.log().group(), open.number);
             let (at_home, own) = (log.of_group(home), log.clone());
             let ask = move || has_ended(at_home.clone(), open.clone());
-            if self.wait(Awaited::Answer { home }, deadline, ask).await? {
+            if self.wait(Awaited::Reply { home }, deadline, ask).await? {
                 let poll = move || await_outcome(own.clone(), producer, number);
                 self.wait(Awaited::Outcome { home, to }, deadline, poll).await?;
             }
