@@ -31,7 +31,7 @@ fn submit(lone: &mut LoneNode, command: &Command<'_>) {
 /// Appends one record behind `header`, which is empty outside of transactions.
 fn append(lone: &mut LoneNode, header: &[u8], key: &str, value_bytes: usize) {
     let (mut block, record) = (header.to_vec(), NewRecord::new(vec![7; value_bytes]));
-    push_record_parts(&mut block, &record.with_key(key.to_owned()).as_record());
+    push_record_parts(&mut block, &record.with_key(key).as_record());
     submit(lone, &Command::append(LOG, 1, &block));
 }
 
