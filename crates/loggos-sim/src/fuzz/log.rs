@@ -138,7 +138,9 @@ fn layout_of(slot: Slot) -> SlotLayout {
 
 fn value_of(slot: Slot, ballot: Ballot) -> Vec<u8> {
     let size = [100, 3968, 7000, 1, 5000][(slot.0 % 5) as usize];
-    (0..size).map(|index| (index as u64 * slot.0 + ballot.round) as u8).collect()
+    // Forged slots and ballots may have any number.
+    let byte = |index: u64| index.wrapping_mul(slot.0).wrapping_add(ballot.round) as u8;
+    (0..size).map(byte).collect()
 }
 
 fn append(log: &mut Log, slot: Slot, ballot: Ballot, chosen: Slot, value: &[u8]) {
