@@ -157,7 +157,7 @@ def kafka(results: Results, figures: Iterable[str] = KAFKA) -> str:
 
 
 def kafka_headline(results: Results) -> str:
-    rates = ["produce 1KiB-16, MB/s", "consume 1KiB-16 from memory, MB/s"]
+    rates = ["produce 1KiB-16, MB/s", "consume 1KiB-16 from memory, MB/s", "consume 1KiB-16 cold, MB/s"]
     return kafka(results, [*rates, "leader killed, pause, s", "memory"])
 
 
