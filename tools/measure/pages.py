@@ -190,7 +190,7 @@ def loads(results: Results) -> str:
         "one-group: beside bulk: p50 us": "p50 of 200 appends/s beside a bulk writer (64 KiB, 256 in flight), us",
         "one-group: beside bulk: p50 over alone": "the same, over their p50 alone",
         "one-group: bulk MB/s": "that bulk writer, MB/s",
-        "sustained: MB/s": "10 s of 1 KiB records with a retention, once the preallocated space is used up, MB/s",
+        "sustained: MB/s": "10 s of 1 KiB records, 4,096 in flight, with a retention, once the preallocated space is used up, MB/s",
     }
     return listing(results.subjects["loads"], titles)
 
