@@ -50,6 +50,8 @@ pub fn push_timestamp(out: &mut Vec<u8>, records: u32, timestamp_ms: u64) {
         last[..4].copy_from_slice(&sum.to_le_bytes());
         return;
     }
+    // Most replies have one run, which would otherwise take two allocations.
+    out.reserve(RUN_SIZE);
     out.extend_from_slice(&records.to_le_bytes());
     out.extend_from_slice(&timestamp_ms.to_le_bytes());
 }

@@ -23,6 +23,9 @@ use crate::wire::{RequestId, Response, Timestamps, push_timestamp};
 
 /// The maximum number of bytes of timestamps in one reply; records that arrived together share one.
 const TIMESTAMPS_BYTES_MAX: usize = 4096 * Timestamps::RUN_SIZE;
+/// If a reply's first records are at most this large, they are allocated together with its header.
+/// The limit keeps compressed records from reserving much, since their uncompressed size is used.
+const RESERVED_BYTES_MAX: usize = 32 * 1024;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ReadPurpose {
@@ -269,6 +272,9 @@ impl RecordRead {
     /// Counts new records, and returns the buffer to which the caller must add them.
     fn add(&mut self, records: u32, bytes: usize) -> &mut Vec<u8> {
         if self.frame.is_empty() {
+            if bytes <= RESERVED_BYTES_MAX {
+                self.frame.reserve(RecordsHead::FRAMED_SIZE + bytes);
+            }
             self.frame.resize(RecordsHead::FRAMED_SIZE, 0);
         }
         self.records += records;
