@@ -7,15 +7,15 @@ use std::time::Duration;
 
 use loggos_base::limits::MIB;
 use loggos_base::{BlockPool, ClusterDigest, ClusterId, Founding, Incarnation, Instant, NodeId};
-use loggos_client::{AppendConditions, ClientConnection, Incoming, LogId, Response, SessionConfig};
 use loggos_io::{ConnId, Event, SendPart, Wait};
 use loggos_log::Log;
 use loggos_node::node::{Node, NodeIdentity, NodeOptions};
 use loggos_node::server::Server;
 
+use crate::client::Client;
 use crate::memory_io::{Chunk, MemoryIo};
 
-pub(crate) const NODES: usize = 3;
+const NODES: usize = 3;
 /// The time that a write or a message takes.
 const STEP: Duration = Duration::from_micros(100);
 /// A cluster that needs more steps for anything is stuck.
@@ -78,24 +78,6 @@ fn counted_turn(replica: &mut Replica) {
     black_box(replica);
 }
 
-struct Client {
-    connection: ClientConnection<()>,
-    conditions: AppendConditions,
-}
-
-impl Client {
-    fn receive(&mut self, bytes: &[u8]) {
-        let received = self.connection.receive(bytes, |incoming| match incoming {
-            Incoming::Welcome(_) | Incoming::Reply { response: Response::Appended { .. }, .. } => {}
-            Incoming::Reply { response: Response::SessionOpened { session, .. }, .. } => {
-                self.conditions.session = session;
-            }
-            other => panic!("unexpected: {other:?}"),
-        });
-        received.expect("the server keeps to the protocol");
-    }
-}
-
 /// The replicas, their connections, and the clients of the leader.
 pub(crate) struct Cluster {
     pub(crate) leader: usize,
@@ -121,29 +103,21 @@ impl Cluster {
         cluster.run_until(|cluster| leader(cluster).is_some());
         cluster.leader = leader(&cluster).expect("it was elected");
         for _ in 0..clients {
-            let connection = ClientConnection::new(None, 1024);
-            let client = Client { connection, conditions: AppendConditions::default() };
-            cluster.clients.insert(cluster.replicas[cluster.leader].accept(), client);
+            cluster.clients.insert(cluster.replicas[cluster.leader].accept(), Client::new());
             cluster.await_answers();
         }
-        for client in cluster.clients.values_mut() {
-            let config = SessionConfig { timeout_ms: 60_000, window: 1024, nonce: 0 };
-            client.connection.open_session((), config).expect("the connection is ready");
-        }
+        cluster.clients().for_each(Client::open_session);
         cluster.await_answers();
         cluster
     }
 
-    /// Every client sends this many requests with these records, and waits for the answers.
-    pub(crate) fn append(&mut self, requests: u16, records: &[&[u8]]) {
-        for Client { connection, conditions } in self.clients.values_mut() {
-            for unanswered in 0..requests {
-                conditions.sequence = conditions.sequence.next();
-                conditions.unanswered = unanswered;
-                connection.append((), LogId(0), *conditions, records).expect("within the limits");
-            }
-        }
-        self.await_answers();
+    pub(crate) fn clients(&mut self) -> impl Iterator<Item = &mut Client> {
+        self.clients.values_mut()
+    }
+
+    /// One of the replicas that do not lead.
+    pub(crate) fn follower(&self) -> usize {
+        (self.leader + 1) % NODES
     }
 
     /// The number of records that this replica has applied.
@@ -151,13 +125,30 @@ impl Cluster {
         self.replicas[replica].server.node().machine().records()
     }
 
-    fn await_answers(&mut self) {
+    /// How often the leader has read from its files.
+    pub(crate) fn disk_reads(&self) -> u64 {
+        self.replicas[self.leader].io.disk_reads
+    }
+
+    /// Sends the clients' requests, and waits for the answers.
+    pub(crate) fn await_answers(&mut self) {
+        self.send_requests();
+        self.run_until(|cluster| cluster.clients.values().all(Client::is_idle));
+    }
+
+    /// Sends the clients' requests, and waits until the leader holds a long poll for each client.
+    pub(crate) fn await_polls(&mut self) {
+        self.send_requests();
+        self.run_until(|cluster| {
+            cluster.replicas[cluster.leader].server.gauges().waiting_reads == cluster.clients.len()
+        });
+    }
+
+    fn send_requests(&mut self) {
         for (conn, client) in &mut self.clients {
             let output = client.connection.take_output(Vec::new());
             self.replicas[self.leader].io.deliver(*conn, &output);
         }
-        let is_done = |of: &Client| of.connection.is_ready() && of.connection.inflight_count() == 0;
-        self.run_until(|cluster| cluster.clients.values().all(is_done));
     }
 
     fn run_until(&mut self, is_reached: impl Fn(&Cluster) -> bool) {

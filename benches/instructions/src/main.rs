@@ -1,6 +1,6 @@
-//! Counts the instructions that the leader and a follower execute for an append, from the received
-//! bytes to the reply, and compares them with `counts.txt`. Other programs on the host cannot
-//! disturb the result. It needs valgrind.
+//! Counts the instructions that a server executes for an append or a read, from the received bytes
+//! to the reply, and compares them with `counts.txt`. Other programs on the host cannot disturb the
+//! result. It needs valgrind.
 //!
 //! ```text
 //! cargo run --release -p instructions            fails if a count has risen by more than 2%
@@ -9,38 +9,23 @@
 //!
 //! The profiles stay beside the executable, for `callgrind_annotate`.
 
+mod client;
 mod cluster;
+mod loads;
 mod memory_io;
 
 use std::error::Error;
 use std::process::{Command, ExitCode};
 use std::{env, fs};
 
-use cluster::{Cluster, NODES};
+use loads::{LOADS, Load};
 
 const COUNTS_PATH: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/counts.txt");
 const RISE_MAX: f64 = 1.02;
-const RECORD: [u8; 256] = [7; 256];
+const ROLES: [&str; 2] = ["leader", "follower"];
 /// Valgrind would count every byte of a `rep movsb` as an instruction.
 const TUNABLES: &str = "glibc.cpu.x86_rep_movsb_threshold=1000000000:\
                         glibc.cpu.x86_rep_stosb_threshold=1000000000";
-
-/// Appends of one record each. In a round, every connection sends its requests and waits.
-struct Load {
-    name: &'static str,
-    connections: usize,
-    requests: u16,
-    appends_per_request: usize,
-    /// The warm-up has as many.
-    rounds: usize,
-}
-
-const LOADS: [Load; 4] = [
-    Load { name: "lone", connections: 1, requests: 1, appends_per_request: 1, rounds: 1000 },
-    Load { name: "connections", connections: 256, requests: 1, appends_per_request: 1, rounds: 64 },
-    Load { name: "pipelined", connections: 4, requests: 64, appends_per_request: 1, rounds: 64 },
-    Load { name: "runs", connections: 4, requests: 1, appends_per_request: 64, rounds: 64 },
-];
 
 type Outcome<T> = Result<T, Box<dyn Error>>;
 
@@ -59,21 +44,14 @@ fn main() -> ExitCode {
     ExitCode::SUCCESS
 }
 
-/// Runs a load under callgrind, and prints how many appends the counted replica has applied.
+/// Runs a load under callgrind, and prints how many appends or reads were counted.
 fn run(load: &str, role: &str) -> Outcome<()> {
     let load = LOADS.iter().find(|known| known.name == load).ok_or("there is no such load")?;
-    let records = vec![&RECORD[..]; load.appends_per_request];
-    let mut cluster = Cluster::start(load.connections);
-    (0..load.rounds).for_each(|_| cluster.append(load.requests, &records));
-    let counted = (cluster.leader + usize::from(role == "follower")) % NODES;
-    cluster.counted = Some(counted);
-    let before = cluster.applied_records(counted);
-    (0..load.rounds).for_each(|_| cluster.append(load.requests, &records));
-    print!("{}", cluster.applied_records(counted) - before);
+    print!("{}", load.run(role == "follower"));
     Ok(())
 }
 
-/// The instructions per append for this load and role.
+/// The instructions per append or read for this load and role.
 fn count(load: &str, role: &str) -> Outcome<u64> {
     let executable = env::current_exe()?;
     let profile = executable.with_file_name(format!("callgrind.{load}.{role}"));
@@ -88,11 +66,11 @@ fn count(load: &str, role: &str) -> Outcome<u64> {
     if !output.status.success() {
         return Err(String::from_utf8_lossy(&output.stderr).into());
     }
-    let appends: u64 = String::from_utf8(output.stdout)?.parse()?;
+    let operations: u64 = String::from_utf8(output.stdout)?.parse()?;
     let profile = fs::read_to_string(profile)?;
     let total = profile.lines().find_map(|line| line.strip_prefix("totals: "));
     let total: u64 = total.ok_or("the profile has no total")?.parse()?;
-    Ok(total.checked_div(appends).filter(|count| *count > 0).ok_or("nothing was counted")?)
+    Ok(total.checked_div(operations).filter(|count| *count > 0).ok_or("nothing was counted")?)
 }
 
 /// The count of every case, by its name.
@@ -100,8 +78,10 @@ fn count_all() -> Outcome<Vec<(String, u64)>> {
     if cfg!(debug_assertions) {
         return Err("the counts are those of a release build: add --release".into());
     }
-    let cases = LOADS.iter().flat_map(|load| ["leader", "follower"].map(|role| (load.name, role)));
-    cases.map(|(load, role)| Ok((format!("{load:<12}{role:<9}"), count(load, role)?))).collect()
+    // The clients read from the leader, so a follower is counted only for appends.
+    let roles = |load: &Load| if load.is_of_appends() { &ROLES[..] } else { &ROLES[..1] };
+    let cases = LOADS.iter().flat_map(|load| roles(load).iter().map(|role| (load.name, role)));
+    cases.map(|(load, role)| Ok((format!("{load:<17}{role:<9}"), count(load, role)?))).collect()
 }
 
 fn save() -> Outcome<()> {
@@ -118,7 +98,7 @@ fn compare() -> Outcome<()> {
         let before = saved.lines().find_map(|line| line.strip_prefix(&case));
         let before: f64 = before.ok_or("counts.txt lacks a case")?.trim().parse()?;
         let ratio = count as f64 / before;
-        println!("{case}{count:>6} instructions per append, {ratio:.3} of the saved count");
+        println!("{case}{count:>6} instructions, {ratio:.3} of the saved count");
         has_risen |= ratio > RISE_MAX;
     }
     if has_risen {

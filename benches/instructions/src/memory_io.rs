@@ -1,5 +1,5 @@
-//! A disk and a network in memory. Like the ring, they only queue writes and sends during a turn.
-//! The bytes are moved afterwards, so that the kernel's work is not counted as the server's.
+//! A disk and a network in memory. Like the ring, they only queue reads, writes and sends during a
+//! turn. The bytes are moved afterwards, so that the kernel's work is not counted as the server's.
 
 use std::collections::BTreeMap;
 use std::io::{ErrorKind, Result};
@@ -24,6 +24,9 @@ pub(crate) struct MemoryIo {
     pub(crate) inbox: Vec<Event<Chunk>>,
     pub(crate) dials: Vec<(ConnId, SocketAddr)>,
     pub(crate) sends: Vec<(ConnId, Vec<SendPart>)>,
+    /// The number of queued reads that have been carried out.
+    pub(crate) disk_reads: u64,
+    reads: Vec<(Token, FileId, u64, BlockBuf, usize)>,
     writes: Vec<(Token, FileId, u64, Vec<WritePart>)>,
     /// Received chunks are freed here, and not in the server's turn.
     chunks: Vec<Chunk>,
@@ -46,13 +49,18 @@ impl MemoryIo {
         }
     }
 
-    /// Carries out the writes of the last turn.
+    /// Carries out the writes and reads of the last turn.
     pub(crate) fn finish_turn(&mut self) {
         self.chunks.clear();
         for (token, file, offset, parts) in self.writes.split_off(0) {
             let bytes = Vec::from_iter(parts.iter().map(WritePart::bytes)).concat();
             self.store(file, offset, &bytes);
             self.complete(token, Ok(bytes.len() as u32), None);
+        }
+        for (token, file, offset, mut buffer, size) in self.reads.split_off(0) {
+            let result = self.read_at(file, offset, &mut buffer, size);
+            self.complete(token, result.map(|size| size as u32), Some(buffer));
+            self.disk_reads += 1;
         }
     }
 
@@ -129,9 +137,8 @@ impl Storage for MemoryIo {
 }
 
 impl Disk for MemoryIo {
-    fn read(&mut self, token: Token, file: FileId, at: u64, mut buffer: BlockBuf, size: usize) {
-        let result = self.read_at(file, at, &mut buffer, size);
-        self.complete(token, result.map(|size| size as u32), Some(buffer));
+    fn read(&mut self, token: Token, file: FileId, at: u64, buffer: BlockBuf, size: usize) {
+        self.reads.push((token, file, at, buffer, size));
     }
 
     fn write(&mut self, token: Token, file: FileId, at: u64, parts: Vec<WritePart>, _: Sync) {
