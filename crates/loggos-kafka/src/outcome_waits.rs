@@ -30,6 +30,14 @@ enum Awaited {
     Outcome { home: GroupId, to: GroupId },
 }
 
+/// The transaction that holds up a log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Holder {
+    producer: u64,
+    /// The position of its first record in the log, which may have been trimmed.
+    first: Position,
+}
+
 /// The waits that requests have given up, each with the time when it began. They continue in the
 /// background, and are forgotten as soon as they end.
 #[derive(Clone, Debug, Default)]
@@ -45,30 +53,42 @@ impl OutcomeWaits {
         deadline: Instant,
     ) -> Result<Position, ClientError> {
         let mut stable = log.stable_position(ReadLevel::ReadIndex).await?;
+        let mut previous = None;
         while stable < tail {
-            match self.advance(log, stable, deadline).await {
-                Some(moved) if moved != stable => stable = moved,
-                _ => break,
+            let Ok(Ok(holder)) = timeout_at(deadline, find_holder(log, stable)).await else {
+                break;
+            };
+            if let Some(holder) = holder
+                && (previous == Some(holder) || self.settle(log, holder, deadline).await.is_none())
+            {
+                break;
             }
+            // Even if the producer's transaction was open, it may be a later one than the holder.
+            let again = timeout_at(deadline, log.stable_position(ReadLevel::ReadIndex));
+            let Ok(Ok(newer)) = again.await else { break };
+            // After a trim, several transactions can hold up the log at its first position.
+            let may_have_successor = holder.is_some_and(|holder| holder.first < stable);
+            if newer == stable && !may_have_successor {
+                break;
+            }
+            (stable, previous) = (newer, holder);
         }
         Ok(stable)
     }
 
-    /// Reads the stable position again, after waiting for the transaction that holds up the log at
-    /// `stable` if that has ended. Returns `None` after an error or a timeout.
-    async fn advance(&self, log: &Client, stable: Position, deadline: Instant) -> Option<Position> {
-        let holder = timeout_at(deadline, find_holder(log, stable)).await.ok()?.ok()?;
-        if let Some((producer, open)) = holder {
-            let (home, to, number) = (GroupId(open.home), log.log().group(), open.number);
-            let (at_home, own) = (log.of_group(home), log.clone());
-            let ask = move || has_ended(at_home.clone(), open.clone());
-            if self.wait(Awaited::Reply { home }, deadline, ask).await? {
-                let poll = move || await_outcome(own.clone(), producer, number);
-                self.wait(Awaited::Outcome { home, to }, deadline, poll).await?;
-            }
+    /// Waits for the outcome of the holder's transaction, unless that is still open at its home.
+    /// Returns `None` after an error or a timeout.
+    async fn settle(&self, log: &Client, holder: Holder, deadline: Instant) -> Option<()> {
+        let listed = timeout_at(deadline, log.open_in_group(Some(holder.producer)));
+        let Some(open) = listed.await.ok()?.ok()?.pop() else { return Some(()) };
+        let (home, to, number) = (GroupId(open.home), log.log().group(), open.number);
+        let (at_home, own) = (log.of_group(home), log.clone());
+        let ask = move || has_ended(at_home.clone(), open.clone());
+        if self.wait(Awaited::Reply { home }, deadline, ask).await? {
+            let poll = move || await_outcome(own.clone(), holder.producer, number);
+            self.wait(Awaited::Outcome { home, to }, deadline, poll).await?;
         }
-        // Even if the holder was open, it may be a later transaction than the one at `stable`.
-        timeout_at(deadline, log.stable_position(ReadLevel::ReadIndex)).await.ok()?.ok()
+        Some(())
     }
 
     /// Runs `attempt` until `deadline`, or until an earlier wait for the same thing has lasted
@@ -115,20 +135,17 @@ fn may_pass(error: &ClientError) -> bool {
     !matches!(error, ClientError::Server { code, .. } if !code.is_retryable())
 }
 
-/// The producer and the transaction that hold up the log at `stable`. A native transaction has no
-/// producer, and is neither found nor waited for.
-async fn find_holder(
-    log: &Client,
-    stable: Position,
-) -> Result<Option<(u64, OpenTransaction)>, ClientError> {
+/// The oldest transaction that holds up the log at `stable`. A native transaction has no producer,
+/// and is neither found nor waited for.
+async fn find_holder(log: &Client, stable: Position) -> Result<Option<Holder>, ClientError> {
     let asked = TransactionRequest::Producers(log.log());
     let TransactionReply::Producers(producers) = log.ask_transactions(asked).await? else {
         return Ok(None);
     };
-    // A transaction's first record may have been trimmed.
-    let holder = producers.iter().find(|of| of.open_from.is_some_and(|first| first <= stable.0));
-    let Some(producer) = holder.map(|of| of.transactor.producer) else { return Ok(None) };
-    Ok(log.open_in_group(Some(producer)).await?.pop().map(|open| (producer, open)))
+    Ok(producers.iter().find_map(|listed| {
+        let first = Position(listed.open_from?);
+        (first <= stable).then_some(Holder { producer: listed.transactor.producer, first })
+    }))
 }
 
 async fn has_ended(home: Client, open: OpenTransaction) -> Result<bool, ClientError> {

@@ -1,6 +1,7 @@
 //! Transactions in both generations of Kafka's protocol, with their offsets and isolation levels.
 
 use std::io::{ErrorKind, Read};
+use std::thread;
 use std::time::{Duration, Instant};
 
 use loggos_client::{GroupId, LogId, ProducerBatch, ReadLevel};
@@ -80,6 +81,7 @@ fn first_partition(mut response: Reader) -> Reader {
 
 pub(super) struct Producer {
     kafka: Kafka,
+    id: String,
     /// Whether it uses the protocol of KIP-890.
     is_new: bool,
     user: (i64, i16),
@@ -88,20 +90,24 @@ pub(super) struct Producer {
 
 impl Producer {
     pub(super) fn start(broker: &str, is_new: bool) -> Producer {
+        Producer::start_as(ID.to_owned(), broker, is_new)
+    }
+
+    fn start_as(id: String, broker: &str, is_new: bool) -> Producer {
         let mut kafka = Kafka::connect(broker);
         let user = retried(|| {
             let mut response = ask(&mut kafka, 22, 2, |out| {
-                out.string(ID);
+                out.string(&id);
                 out.i32(600_000);
             });
             checked(&mut response).map(|()| (response.i64().unwrap(), response.i16().unwrap()))
         });
-        Producer { kafka, is_new, user: user.unwrap(), sequences: Default::default() }
+        Producer { kafka, id, is_new, user: user.unwrap(), sequences: Default::default() }
     }
 
     fn ask(&mut self, key: i16, version: i16, rest: impl FnOnce(&mut Writer)) -> Reader {
         ask(&mut self.kafka, key, version, |out| {
-            out.string(ID);
+            out.string(&self.id);
             out.i64(self.user.0);
             out.i16(self.user.1);
             rest(out);
@@ -131,7 +137,7 @@ impl Producer {
         let offset = retried(|| {
             let mut response =
                 first_partition(call(&mut self.kafka, 0, 11 + i16::from(self.is_new), |out| {
-                    out.string(ID);
+                    out.string(&self.id);
                     out.i16(-1_i16);
                     out.i32(30_000);
                     one_partition(out, index, |out| out.bytes(&batch));
@@ -148,7 +154,7 @@ impl Producer {
         }
         retried(|| {
             let response = ask(&mut self.kafka, 28, 4 + i16::from(self.is_new), |out| {
-                [ID, GROUP].into_iter().for_each(|name| out.string(name));
+                [&self.id, GROUP].into_iter().for_each(|name| out.string(name));
                 out.i64(self.user.0);
                 out.i16(self.user.1);
                 out.i32(-1);
@@ -279,6 +285,30 @@ fn the_committed_end_includes_a_transaction_as_soon_as_it_has_ended() {
 }
 
 #[test]
+fn the_committed_end_includes_every_ended_transaction_whose_first_record_was_trimmed() {
+    const PRODUCERS: i64 = 12;
+    let (_cluster, broker) = start();
+    let kafka = &mut Kafka::connect(&broker);
+    let start_producer = |number| Producer::start_as(format!("{ID}-{number}"), &broker, false);
+    let mut producers = Vec::from_iter((0..PRODUCERS).map(start_producer));
+    for round in 0..30 {
+        let send_all = |producers: &mut [Producer]| {
+            producers.iter_mut().map(|producer| producer.send(0).unwrap()).last().unwrap() + 1
+        };
+        let first = send_all(&mut producers);
+        let end = send_all(&mut producers);
+        assert_eq!(retried(|| kafka.delete_records("t", first)), Ok(first));
+        assert_eq!(committed_end(kafka, 0), first, "round {round}: all are open");
+        thread::scope(|scope| {
+            for producer in &mut producers {
+                scope.spawn(|| producer.end(true).unwrap());
+            }
+        });
+        assert_eq!(committed_end(kafka, 0), end, "round {round}: all have ended");
+    }
+}
+
+#[test]
 fn a_partition_stays_readable_without_the_homes_of_its_name_and_its_transaction() {
     const HOMES: u16 = 5;
     const INDEX: i32 = 1;
@@ -360,7 +390,7 @@ fn a_producer_is_disconnected_only_if_its_announced_offsets_do_not_arrive() {
         retried(|| checked(&mut producer.ask(25, 3, |out| out.string(GROUP)))).unwrap();
     };
     // As in librdkafka, the offsets take another connection. This also starts their coordinator.
-    let mut other = Producer { kafka: Kafka::connect(&broker), ..producer };
+    let mut other = Producer { kafka: Kafka::connect(&broker), id: ID.to_owned(), ..producer };
     other.send_offset(10).unwrap();
     announce(&mut producer);
     producer.kafka.0.set_read_timeout(Some(Duration::from_secs(4))).unwrap();
