@@ -12,6 +12,7 @@ use loggos_protocol::internal_logs::KAFKA_GROUPS_PREFIX;
 use loggos_protocol::kafka::fields::{Header, TRANSACTION_FLAGS, at};
 
 use super::client::{Kafka, batch, record, start_formatted};
+use crate::harness::disk::{self, Disk, Mains};
 use crate::harness::{Cluster, free_address, secure, wait_for};
 
 const ID: &str = "app";
@@ -287,24 +288,40 @@ fn the_committed_end_includes_a_transaction_as_soon_as_it_has_ended() {
 #[test]
 fn the_committed_end_includes_every_ended_transaction_whose_first_record_was_trimmed() {
     const PRODUCERS: i64 = 12;
-    let (_cluster, broker) = start();
+    if !disk::available() {
+        return;
+    }
+    secure::choose(None);
+    let disk = Disk::new(&Mains::new(), 0);
+    let flags = ["--groups", "4", "--segment-bytes", "4194304"];
+    let mut cluster = Cluster::formatted_on(vec![disk.path().join("data")], &flags);
+    let broker = free_address();
+    cluster.start_node_with(0, &["--kafka", &broker]);
     let kafka = &mut Kafka::connect(&broker);
+    kafka.create_topic("t", 1);
     let start_producer = |number| Producer::start_as(format!("{ID}-{number}"), &broker, false);
     let mut producers = Vec::from_iter((0..PRODUCERS).map(start_producer));
-    for round in 0..30 {
+    for round in 0..10 {
         let send_all = |producers: &mut [Producer]| {
             producers.iter_mut().map(|producer| producer.send(0).unwrap()).last().unwrap() + 1
         };
         let first = send_all(&mut producers);
         let end = send_all(&mut producers);
         assert_eq!(retried(|| kafka.delete_records("t", first)), Ok(first));
+        let began_at = Instant::now();
         assert_eq!(committed_end(kafka, 0), first, "round {round}: all are open");
+        assert!(began_at.elapsed() < Duration::from_secs(5), "it waited for an open transaction");
+
+        // The outcomes must still be on their way when the request comes, the oldest in front.
+        disk.slow_down(100);
         thread::scope(|scope| {
             for producer in &mut producers {
                 scope.spawn(|| producer.end(true).unwrap());
+                thread::sleep(Duration::from_millis(5));
             }
         });
         assert_eq!(committed_end(kafka, 0), end, "round {round}: all have ended");
+        disk.slow_down(1);
     }
 }
 
