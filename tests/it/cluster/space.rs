@@ -21,8 +21,10 @@ fn trimming_frees_disk_space() {
     // Batches of this size are also what zero-copy sends are for.
     (0..3).for_each(|index| cluster.start_node_with(index, &["--zero-copy-send"]));
     append(&cluster, 0..100);
-    let before: Vec<usize> = cluster.nodes.iter().map(|node| segments(&node.data)).collect();
-    assert!(before.iter().all(|count| *count >= 25), "{before:?}");
+    // Only a quorum has stored the appends so far.
+    wait_for("every node has filled its segments", || {
+        cluster.nodes.iter().all(|node| segments(&node.data) >= 25).then_some(())
+    });
 
     assert_eq!(cluster.client().trim(Position(95), None).expect("it leads"), Position(95));
     wait_for("every node has removed segments", || {
