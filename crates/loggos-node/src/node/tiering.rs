@@ -25,6 +25,7 @@ mod custody;
 mod draft;
 mod garbage;
 mod grace;
+mod growth;
 mod lifetimes;
 mod link;
 mod maintenance;

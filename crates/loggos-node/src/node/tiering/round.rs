@@ -16,6 +16,7 @@ use loggos_state::{
 };
 
 use super::TieringOptions;
+use super::growth::Growth;
 use super::survey::DueLog;
 
 /// The records of one log in a round.
@@ -32,11 +33,12 @@ struct Collected {
     first: Position,
     arrivals: Vec<Arrival>,
     data: Vec<u8>,
+    growth: Growth,
     ends_compressed: bool,
 }
 
 impl Collected {
-    fn new(due: DueLog, logs: &Logs) -> Collected {
+    fn new(due: DueLog, growth: Growth, logs: &Logs) -> Collected {
         let DueLog { log, run, first_ms, .. } = due;
         Collected {
             due,
@@ -58,6 +60,7 @@ impl Collected {
             first: run.first,
             arrivals: Vec::new(),
             data: Vec::new(),
+            growth,
             ends_compressed: false,
         }
     }
@@ -85,6 +88,7 @@ impl Collected {
     fn push_part(&mut self, stored: &StoredRecords<'_>, (end, is_gap): (Position, bool)) -> usize {
         let (start, timestamp_ms) = (self.data.len(), stored.timestamp_ms);
         let records = (end.0 - self.eviction.end.0) as u32;
+        self.growth.reserve(&mut self.data, stored.block.len());
         self.eviction.bytes += stored.copy_to(self.eviction.end..end, &mut self.data) as u64;
         if is_gap {
             self.data.splice(start.., gap(records));
@@ -156,8 +160,8 @@ impl Round {
         });
         let mut starts = Vec::from_iter(due.iter().map(|due| (due.run.slot, due.log)));
         starts.sort_unstable_by(|one, other| other.cmp(one));
-        let logs: IdMap<_, _> =
-            due.into_iter().map(|due| (due.log, Collected::new(due, state))).collect();
+        let collect = |(due, growth): (DueLog, _)| (due.log, Collected::new(due, growth, state));
+        let logs: IdMap<_, _> = due.into_iter().zip(Growth::staggered()).map(collect).collect();
         let others = || logs.values().filter(|of| !of.ends_by_itself()).map(|of| &of.due);
         Round {
             options,
