@@ -88,11 +88,17 @@ impl Collected {
     fn push_part(&mut self, stored: &StoredRecords<'_>, (end, is_gap): (Position, bool)) -> usize {
         let (start, timestamp_ms) = (self.data.len(), stored.timestamp_ms);
         let records = (end.0 - self.eviction.end.0) as u32;
-        self.growth.reserve(&mut self.data, stored.block.len());
-        self.eviction.bytes += stored.copy_to(self.eviction.end..end, &mut self.data) as u64;
-        if is_gap {
-            self.data.splice(start.., gap(records));
-        }
+        let positions = self.eviction.end..end;
+        self.eviction.bytes += if is_gap {
+            // Only the gap counts toward the round's size, so `data` must not grow by the records.
+            self.data.extend(gap(records));
+            stored.copy_to(positions, &mut Vec::new())
+        } else {
+            if records == stored.records {
+                self.growth.reserve(&mut self.data, stored.block.len());
+            }
+            stored.copy_to(positions, &mut self.data)
+        } as u64;
         let bytes = self.data.len() - start;
         self.eviction.end = end;
         let is_compressed = CompressedBlock::begins(&self.data[start..]);
@@ -106,6 +112,7 @@ impl Collected {
                 bytes
             }
             _ => {
+                self.growth.reserve(&mut self.arrivals, 1);
                 self.arrivals.push(Arrival { records, bytes: bytes as u32, timestamp_ms });
                 bytes + size_of::<Arrival>()
             }
@@ -287,5 +294,87 @@ impl Round {
             blocks.extend(log.blocks);
         }
         (blocks, evictions)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use loggos_base::limits::KIB;
+    use loggos_protocol::push_record;
+    use loggos_state::KeptRun;
+
+    use super::*;
+
+    fn round_of(logs: u32) -> Round {
+        let run =
+            KeptRun { first: Position(0), end: Position(1000), slot: Slot(0), is_original: true };
+        let due = |log| DueLog {
+            log: LogId(log),
+            run,
+            first_ms: 0,
+            lowest_slot: run.slot,
+            through_slot: Slot(1),
+            before_ms: 0,
+            excess_bytes: 0,
+            generation: 0,
+        };
+        Round::new((0..logs).map(due).collect(), TieringOptions::default(), &StateMachine::new())
+    }
+
+    fn block_of(record_bytes: usize) -> Vec<u8> {
+        let mut block = Vec::new();
+        push_record(&mut block, &vec![7; record_bytes]);
+        block
+    }
+
+    /// The log's next append, which has one record and a timestamp of its own.
+    fn append<'a>(log: &Collected, block: &'a [u8]) -> StoredRecords<'a> {
+        let first = log.eviction.end;
+        StoredRecords { log: log.due.log, first, records: 1, timestamp_ms: first.0, block }
+    }
+
+    fn memory_of(log: &Collected) -> usize {
+        log.data.capacity() + log.arrivals.capacity() * size_of::<Arrival>()
+    }
+
+    #[test]
+    fn equally_busy_logs_do_not_grow_at_the_same_time() {
+        for record_bytes in [10, 100, 1000] {
+            let (mut round, block, mut collected) = (round_of(128), block_of(record_bytes), 0);
+            for pass in 0..140 {
+                let (mut added, mut grown) = (0, 0);
+                for log in round.logs.values_mut() {
+                    let before = memory_of(log);
+                    added += log.push(&append(log, &block));
+                    grown += memory_of(log) - before;
+                }
+                collected += added;
+                // Buffers that double together would grow by all that has been collected.
+                assert!(grown <= 4 * added + collected / 16, "pass {pass} takes {grown} bytes");
+                assert!(
+                    pass < 8 || round.logs.values().map(memory_of).sum::<usize>() < 2 * collected
+                );
+            }
+        }
+    }
+
+    #[test]
+    fn a_single_append_takes_no_spare_memory() {
+        let (mut round, block) = (round_of(1), block_of(100 * KIB));
+        let log = round.logs.get_mut(&LogId(0)).unwrap();
+        log.push(&append(log, &block));
+        assert_eq!(log.data.capacity(), block.len());
+    }
+
+    #[test]
+    fn aborted_records_take_only_the_memory_of_their_gap() {
+        let (mut round, block) = (round_of(1), block_of(100 * KIB));
+        let log = round.logs.get_mut(&LogId(0)).unwrap();
+        for end in 1..=2 {
+            log.push_part(&append(log, &block), (Position(end), true));
+        }
+        assert!(memory_of(log) < KIB, "{} bytes", memory_of(log));
+        assert_eq!(log.data, [gap(1), gap(1)].concat());
+        assert_eq!(log.eviction.bytes, 2 * block.len() as u64, "retention counts the records");
     }
 }
