@@ -398,6 +398,7 @@ impl Log {
         let users = SegmentUsers {
             promises: &mut self.promises,
             checkpointer: &self.checkpointer,
+            writer: &self.writer,
             scrubber: &mut self.scrubber,
             reader: &mut self.reader,
         };

@@ -40,10 +40,11 @@ const WARNING: &str = "ACKNOWLEDGED RECORDS MAY BE LOST. Each log keeps the reco
     rolled back. Never start an abandoned member again. Revoked access tokens may work again: \
     check `loggos token list`.";
 
-const GAPS_ADVICE: &str = "SOME RECORDS ARE MISSING, because a survivor was still fetching them. \
-    Unless another survivor has them, they cannot be read, and no member can be added until you \
-    discard them. Once the survivors run, `loggos status` prints the command for that. If the \
-    cluster has a tier, first look for them there with `loggos restore --from-tier URL --check`.";
+const GAPS_ADVICE: &str = "SOME RECORDS ARE MISSING, because a survivor was still fetching them \
+    or had just freed them. Once the survivors run, `loggos status` lists those that they have not \
+    found again, and prints the command to discard them. Until then they cannot be read, and no \
+    member can be added. If the cluster has a tier, first look for them there with \
+    `loggos restore --from-tier URL --check`.";
 
 const ORIGINALS_ADVICE: &str = "COPY THE SURVIVORS' DIRECTORIES BEFORE YOU START THEM. One was \
     still fetching records that another one may have. If compaction has moved those records since, \

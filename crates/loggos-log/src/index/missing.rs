@@ -41,6 +41,13 @@ impl MissingSlots {
         }
     }
 
+    /// Like [`MissingSlots::add`], for slots below all other missing ones.
+    pub(crate) fn add_oldest(&mut self, first: Slot, last: Slot) {
+        let later = std::mem::replace(&mut self.ranges, vec![(first, last)]);
+        self.version += 1;
+        later.into_iter().for_each(|(first, last)| self.add(first, last));
+    }
+
     /// The index of the first range that does not end before `slot`.
     fn place(&self, slot: Slot) -> usize {
         self.ranges.partition_point(|(_, last)| *last < slot)

@@ -29,12 +29,25 @@ impl Log {
         self.reclaimer.note_progress();
     }
 
+    /// The log has given up the slots up to this one, because they had no retained records.
+    pub fn removed_through(&self) -> Slot {
+        self.promises.log_start().trimmed
+    }
+
+    /// Counts the removed slots from `first` on as missing. Call this only at startup, and only if
+    /// there is no peer to fetch them from, because the log cannot take them back.
+    pub fn count_removed_as_missing(&mut self, first: Slot) {
+        if first <= self.removed_through() {
+            self.missing.add_oldest(first, self.removed_through());
+        }
+    }
+
     /// The end of the contiguous range of applied slots that the log holds from `first`. `None` if
     /// it lacks `first`.
     pub fn held_from(&self, first: Slot) -> Option<Slot> {
         let applied = self.shared.index.applied();
         let missing = self.missing.first_from(first).map_or(applied.next(), |(slot, _)| slot);
-        let is_held = first > self.promises.log_start().trimmed && first < missing;
+        let is_held = first > self.removed_through() && first < missing;
         is_held.then(|| Slot(missing.0 - 1))
     }
 
@@ -46,7 +59,7 @@ impl Log {
 
     /// The ballot and layout of an applied slot, if its index is in memory.
     pub fn layout_of(&self, slot: Slot) -> LayoutLookup {
-        let is_gone = slot <= self.promises.log_start().trimmed || self.missing.has(slot);
+        let is_gone = slot <= self.removed_through() || self.missing.has(slot);
         if is_gone {
             LayoutLookup::Unknown
         } else {

@@ -5,6 +5,9 @@
 //!
 //! - its index footer is on disk, so each of its entries is applied or replaced;
 //! - no slot in it has a record that is still retained;
+//! - the slots that have trimmed, copied or tiered its records are durable here. A node applies a
+//!   chosen slot before its own write ends, and the only survivor of a cluster could not fetch it
+//!   again. This is waived if those entries cannot be written until space is freed;
 //! - both checkpoints are known to be intact, and cover its slots, so damage to one of them is
 //!   tolerated;
 //! - every member of the cluster holds its slots durably and covers them by two checkpoints of its
@@ -48,6 +51,7 @@ use crate::repair::scrub::Scrubber;
 use crate::shared::{Op, Shared};
 use crate::write::checkpointer::Checkpointer;
 use crate::write::promise::{LogStart, PromiseWriter};
+use crate::write::writer::Writer;
 
 /// The minimum interval between checks for removable segments, since their inputs may change with
 /// every slot.
@@ -69,6 +73,7 @@ enum RemovalStep {
 pub(crate) struct SegmentUsers<'a> {
     pub promises: &'a mut PromiseWriter,
     pub checkpointer: &'a Checkpointer,
+    pub writer: &'a Writer,
     pub scrubber: &'a mut Scrubber,
     pub reader: &'a mut Reader,
 }
@@ -84,6 +89,9 @@ pub(crate) struct Reclaimer {
     must_look: bool,
     /// The earliest time for the next such check.
     look_at: Option<Instant>,
+    /// A check that is due: `dead_through` as it was then, and the sequence of the last entry that
+    /// must be durable first.
+    due_look: Option<(Slot, u64)>,
     /// Whether newer checkpoints are worth writing to free segments, here or on a peer.
     wants_checkpoint: bool,
     /// Whether newer checkpoints would free local segments.
@@ -203,17 +211,23 @@ impl Reclaimer {
             return;
         }
         self.pause_until = None;
-        let SegmentUsers { promises, checkpointer, scrubber, reader } = users;
+        let SegmentUsers { promises, checkpointer, writer, scrubber, reader } = users;
         let start = promises.log_start();
         if let Some((_, cover_at)) = &mut self.uncovered {
             self.must_look |= cover_at.take_if(|at| *at <= now).is_some();
         }
         if self.must_look && self.look_at.is_none_or(|at| at <= now) {
             self.look_at = Some(now + LOOK_INTERVAL);
-            if !promises.is_moving_start() {
+            if !promises.is_moving_start() && self.due_look.is_none() {
                 self.must_look = false;
-                self.look(now, start, promises, checkpointer, shared);
+                self.due_look = Some((self.dead_through, writer.last_sequence()));
             }
+        }
+        let waits_for_space = self.is_disk_full && !writer.has_write_in_flight();
+        if let Some((dead_through, _)) =
+            self.due_look.take_if(|(_, last)| *last <= shared.durable || waits_for_space)
+        {
+            self.look(now, dead_through.min(self.dead_through), promises, checkpointer, shared);
         }
         while let Some(first) = shared.index.segments().front().map(|first| first.number)
             && first < start.segment
@@ -245,12 +259,12 @@ impl Reclaimer {
     fn look(
         &mut self,
         now: Instant,
-        start: LogStart,
+        dead_through: Slot,
         promises: &mut PromiseWriter,
         checkpointer: &Checkpointer,
         shared: &Shared,
     ) {
-        let dead_through = self.dead_through;
+        let start = promises.log_start();
         let behind = |coverage: Option<Coverage>, covered_by_all: Slot| match coverage {
             Some(Coverage { slot, segment }) => {
                 let slot = slot.min(dead_through).min(covered_by_all);

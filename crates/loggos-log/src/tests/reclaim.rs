@@ -94,6 +94,20 @@ fn dead_segments_are_removed() {
     assert!(segments(&mut fixture).len() <= after.len(), "space stays within a bound");
 }
 
+#[test]
+fn segments_stay_until_the_slot_that_frees_them_is_durable() {
+    let mut fixture = filled(1, 24);
+    reclaim(&mut fixture);
+    fixture.play(&[Append(100), Apply(1), Trim(1)], u32::MAX);
+    while fixture.log().durable_slot() < fixture.model.applied {
+        fixture.submit();
+        assert!(!fixture.log().promises.is_moving_start());
+        assert!(fixture.event());
+    }
+    fixture.submit();
+    assert!(fixture.log().promises.is_moving_start(), "it waits no longer than it must");
+}
+
 /// A clean shutdown relies on `has_unfinished_checkpoint` to wait for its checkpoint.
 #[test]
 fn checkpoint_that_a_full_disk_drops_is_unfinished_until_it_is_replaced() {

@@ -143,6 +143,15 @@ impl Writer {
         self.writes.is_empty() && self.queue.is_empty()
     }
 
+    pub(crate) fn has_write_in_flight(&self) -> bool {
+        !self.writes.is_empty()
+    }
+
+    /// The sequence of the last entry that was appended, whether or not its write has started.
+    pub(crate) fn last_sequence(&self) -> u64 {
+        self.next_sequence - 1 + self.queue.len() as u64
+    }
+
     /// Like [`Writer::appended_bytes`], without no-ops and sync entries.
     pub(crate) fn command_bytes(&self) -> u64 {
         self.command_bytes

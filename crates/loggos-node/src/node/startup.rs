@@ -82,9 +82,16 @@ pub(super) fn find_gaps<I: Storage>(
     options: &NodeOptions,
     Opened { log, applier, .. }: &mut Opened,
 ) -> Option<Gaps> {
-    let machine = applier.machine();
-    let may_be_lost =
-        !options.paxos.abandonment.abandoned.is_empty() || options.identity.members.len() == 1;
+    let (machine, abandonment) = (applier.machine(), &options.paxos.abandonment);
+    let may_be_lost = !abandonment.abandoned.is_empty() || options.identity.members.len() == 1;
+    // The log may have been removing segments for a slot that the disk does not show as chosen. An
+    // only survivor must complete that slot, and lacks the records if it was never written.
+    let mut members = options.identity.members.iter();
+    if !abandonment.abandoned.is_empty()
+        && members.all(|(id, _)| *id == options.identity.node || abandonment.abandoned.contains(id))
+    {
+        log.count_removed_as_missing(machine.first_needed_slot());
+    }
     log.missing_from(machine.first_needed_slot()).filter(|_| may_be_lost)?;
     let gaps = Gaps::find(io, log, machine.logs());
     gaps.inspect_err(|error| warn!(%error, "cannot tell which records the log lacks")).ok()

@@ -3,8 +3,8 @@
 //!
 //! A recovery may lose acknowledged records, which would trip the other checks. So the drill starts
 //! the survivor in isolation, and the run continues unaffected. It happens at a random moment, when
-//! a node first fetches old slots after a snapshot, and when such a node first stores an upload's
-//! commit.
+//! a node first fetches old slots after a snapshot, when such a node first stores an upload's
+//! commit, and right after a node has given up a segment.
 //!
 //! Properties of the survivor:
 //!
@@ -12,6 +12,7 @@
 //! - Its status names the records that were reported as missing before the recovery, except for
 //!   those with copies in slots that it had accepted but did not know to be chosen.
 //! - Once these are abandoned it holds every record, so members can be added again.
+//! - It loses no record by having removed a segment, unless its disk has been full.
 //! - If records are missing, it completes an upload that it had accepted, which may hold them.
 //! - The kept positions can be read. Exactly the missing records are marked as lost, and the others
 //!   that it had applied have their content and their timestamp. A record is missing if its newest
@@ -32,7 +33,7 @@ use loggos_node::node::{Gaps, Node, NodeFailure};
 use loggos_state::{BatchView, KeptRun, Tier, TierChange};
 
 use crate::checks::{Checker, Violation};
-use crate::machines::cluster::{Cluster, Phase};
+use crate::machines::cluster::{Cluster, Phase, had_no_room};
 use crate::machines::lone_node::{LoneNode, ReadRecord};
 use crate::machines::node::{SimNode, new_pool, open_unaudited};
 use crate::model::transactions::Resolution;
@@ -47,6 +48,8 @@ const GROUP: GroupId = GroupId(0);
 /// The randomly timed drill runs with a chance of one in this number, and in every run with
 /// transactions.
 const DRAWN_ONE_IN: u64 = 4;
+/// The most drills in one run that follow the removal of a segment.
+const REMOVALS_MAX: u32 = 100;
 /// How long each step may take, without faults.
 const STEP_WITHIN: Duration = Duration::from_secs(60);
 /// The maximum number of evenly spaced positions read from each log.
@@ -57,6 +60,9 @@ pub(crate) struct RecoveryDrill {
     drawn_at: Option<Time>,
     has_met_gaps: bool,
     has_met_upload: bool,
+    removals_left: u32,
+    /// By node, the last slot that its log had given up after its previous turn.
+    removed: BTreeMap<usize, Slot>,
 }
 
 impl RecoveryDrill {
@@ -65,7 +71,13 @@ impl RecoveryDrill {
         let at = Time::default() + rng.between(Duration::ZERO, plan.safety);
         let is_drawn = rng.below(DRAWN_ONE_IN) == 0 || plan.faults.has(Fault::Transactions);
         let drawn_at = is_drawn.then_some(at);
-        RecoveryDrill { drawn_at, has_met_gaps: false, has_met_upload: false }
+        RecoveryDrill {
+            drawn_at,
+            has_met_gaps: false,
+            has_met_upload: false,
+            removals_left: REMOVALS_MAX,
+            removed: BTreeMap::new(),
+        }
     }
 
     /// Runs the drill on this node, which has just taken a turn, if it is time.
@@ -90,13 +102,18 @@ impl RecoveryDrill {
             && tier_version(running).is_some()
             && running.kept_slots().missing_slots() > 0
             && has_accepted_upload(running, running.watermarks().durable);
-        let is_due = is_drawn || has_gaps || has_upload;
+        // The disk may not show yet that the slot which has freed the segment is chosen.
+        let removed = running.kept_slots().removed_through();
+        let has_removed = self.removals_left > 0
+            && self.removed.insert(index, removed).is_some_and(|before| before < removed);
+        let is_due = is_drawn || has_gaps || has_upload || has_removed;
         if !is_due || node.disk_health().is_damaged() || has_newer_leader(cluster) {
             return Ok(());
         }
         self.drawn_at.take_if(|_| is_drawn);
         self.has_met_gaps |= has_gaps;
         self.has_met_upload |= has_upload;
+        self.removals_left -= u32::from(has_removed);
         let _span = tracing::info_span!("drill", node = node.id().0).entered();
         let violation = |why| Violation::new(NAME, format!("node {} at {now}: {why}", node.id()));
         let Some(mut survivor) = Survivor::recover(node, cluster.plan()).map_err(violation)? else {
@@ -110,6 +127,7 @@ impl RecoveryDrill {
             return Err(violation("it has changed the old cluster's store".to_owned()));
         }
         cluster.hit(Check::RecoveryDrilled);
+        cluster.count(Check::RecoveryNeededRemoved, survivor.needed_removed.into());
         cluster.count(Check::RecoveryHadGaps, had_gaps.into());
         cluster.count(Check::RecoveryCompletedUpload, survivor.needed_upload.is_some().into());
         Ok(())
@@ -157,6 +175,10 @@ pub(super) struct Survivor {
     stored: Vec<Span>,
     /// The tier's version, if records were missing and the next upload had been accepted.
     needed_upload: Option<u64>,
+    /// Whether the state that it had applied needed slots that it had removed.
+    needed_removed: bool,
+    /// Whether its disk has been full. It may then free a segment for a slot that it cannot write.
+    had_no_room: bool,
 }
 
 impl Survivor {
@@ -187,13 +209,25 @@ impl Survivor {
         let needed_upload = tier_version(&stopped).filter(|_| {
             gaps.kept(logs).next().is_some() && has_accepted_upload(&stopped, Slot(u64::MAX))
         });
+        let needed_removed =
+            stopped.machine().first_needed_slot() <= stopped.kept_slots().removed_through();
         let founding = Founding { cluster: ClusterId(!founding.cluster.0), ..founding };
         DataDir::write_founding(&mut io, &founding, &decision)
             .map_err(|error| error.to_string())?;
 
         io.disk.kill(&mut Rng::new(plan.seed));
         let lone = LoneNode::start(io.disk, io.port, plan, |_| {})?;
-        Ok(Some(Survivor { lone, gaps, applied, tails, runs, stored, needed_upload }))
+        Ok(Some(Survivor {
+            lone,
+            gaps,
+            applied,
+            tails,
+            runs,
+            stored,
+            needed_upload,
+            needed_removed,
+            had_no_room: had_no_room(node),
+        }))
     }
 
     /// The records that were reported as missing and have not been trimmed.
@@ -230,6 +264,17 @@ impl Survivor {
         Ok(())
     }
 
+    /// Checks that the accepted slots have made the removed ones needless again.
+    fn check_removals(&self) -> Result<(), String> {
+        let node = self.lone.node();
+        let (needed, removed) =
+            (node.machine().first_needed_slot(), node.kept_slots().removed_through());
+        if needed <= removed && !self.missing().is_empty() && !self.had_no_room {
+            return Err(format!("it needs slot {needed}, but has removed those up to {removed}"));
+        }
+        Ok(())
+    }
+
     fn wait_until(&mut self, what: &str, is_reached: fn(&Node) -> bool) -> Result<(), String> {
         let is_reached = self.lone.run_until(STEP_WITHIN, |lone| is_reached(lone.node()));
         is_reached.then_some(()).ok_or_else(|| format!("it does not {what}"))
@@ -253,6 +298,7 @@ impl Survivor {
             return Err("it has dropped an upload that may hold its missing records".to_owned());
         }
         self.update_gaps()?;
+        self.check_removals()?;
         let status = self.lone.node().report().status(self.lone.now()).damage;
         let named = status.lost.iter().map(|lost| lost.first..lost.last + 1);
         let missing = self.missing();

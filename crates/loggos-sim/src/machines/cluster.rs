@@ -22,6 +22,7 @@ mod votes;
 
 pub(crate) use event::{FaultStep, FaultTarget, Injector, SimEvent};
 pub(crate) use nodes::RESTART_MAX;
+pub(crate) use refusals::had_no_room;
 pub(crate) use tier::TierStep;
 
 use std::time::Duration;

@@ -167,6 +167,16 @@ fn survivor_with_gaps_completes_an_unconfirmed_upload() {
     assert!(coverage.get(Check::RecoveryCompletedUpload) > 0, "{coverage:?}");
 }
 
+/// A survivor had removed segments for an upload that its disk did not show as committed, and then
+/// dropped that upload. Another had removed them before it had even stored the commit.
+#[test]
+fn survivor_keeps_the_records_of_segments_that_it_has_just_removed() {
+    let limits = Limits { focus: Some(Focus::Tiering), ..Limits::default() };
+    let [completing, storing] = [7, 43].map(|seed| clean(run(seed, &limits)).coverage);
+    assert!(completing.get(Check::RecoveryCompletedUpload) > 0, "{completing:?}");
+    assert!(storing.get(Check::RecoveryNeededRemoved) > 0, "{storing:?}");
+}
+
 /// The replica was still catching up when the scenario stopped it, and had no room above its gap.
 #[test]
 fn second_failure_of_a_replica_that_was_catching_up() {

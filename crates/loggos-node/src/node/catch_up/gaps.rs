@@ -37,7 +37,13 @@ impl Gaps {
         let runs = logs.ids().into_iter().map(|id| (id, Vec::from_iter(logs.runs(id))));
         let by_log = runs.filter(|(_, runs)| !runs.is_empty()).collect();
         let mut gaps = Gaps { last_slot: log.trimmed(), by_log };
-        log.visit_layouts(storage, &mut |slot, layout| gaps.note_held(slot, layout))?;
+        // A remaining segment may have an entry for a removed slot, but the log does not serve it.
+        let removed = log.removed_through();
+        log.visit_layouts(storage, &mut |slot, layout| {
+            if slot > removed {
+                gaps.note_held(slot, layout);
+            }
+        })?;
         Ok(gaps)
     }
 

@@ -52,6 +52,11 @@ impl KeptSlots<'_> {
         self.log.missing_from(slot).map(|(first, _)| first)
     }
 
+    /// The last slot that the log has given up to free space.
+    pub fn removed_through(&self) -> Slot {
+        self.log.removed_through()
+    }
+
     /// Whether the record at `position` of `log` is in the cache or in the on-disk index.
     pub fn has_record(&self, log: LogId, position: Position) -> bool {
         self.applier.cache().starting_at(log, position).next().is_some()

@@ -50,7 +50,7 @@ pub(super) struct RefusalContext {
 
 /// Whether the node's disk was ever full or out of file descriptors. The log treats both as lack of
 /// space.
-pub(super) fn had_no_room(node: &SimNode) -> bool {
+pub(crate) fn had_no_room(node: &SimNode) -> bool {
     let (disk, causes) = (node.disk(), [counts::FULL, counts::FULL_RESERVED, counts::NO_FILE]);
     disk.was_limited() || causes.iter().any(|cause| disk.counters().get(cause) > 0)
 }
