@@ -442,6 +442,7 @@ impl Model {
             && self.transactions.has_appended(batch.producer, append.log)
             && let Some(refusal) = self.producers.require_known(append.log, batch.producer)
         {
+            self.transactions.reached.push(Branch::EvictedProducerRejected);
             return (refusal, false);
         }
         let records = append.records.len() as u32;

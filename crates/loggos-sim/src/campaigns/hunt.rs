@@ -87,10 +87,6 @@ pub fn left_to_test(mutant: Mutant) -> Option<&'static str> {
         Mutant::UndecidedUploadDeleted => Some("-p loggos-tier tests::searches"),
         // Needs an upload to fail while the next round is being collected, which is rare.
         Mutant::RoundFollowsFailedUpload => Some("-p loggos-node next_round::tests"),
-        // Simulated transactions have no sequence numbers, and no check looks for a torn backup.
-        Mutant::OpenProducerEvicted | Mutant::BackupIgnoresLease => {
-            Some("-p loggos-state transactions::tests")
-        }
         // All simulated nodes are of one version.
         Mutant::FeatureLevelRaisedEarly => Some("-p loggos-node changes::tests"),
         // Clients retry unanswered reads, which hides this bug across hundreds of seeds.
@@ -154,7 +150,8 @@ pub fn hunt(mutant: Mutant, first: u64, budget: u64, limits: &Limits) -> Hunt {
     }
     let budget = if bounds(mutant).is_some() { budget.min(SEEDS_BEFORE_EXPLORER) } else { budget };
     // Only runs with placement have couriers.
-    let needs_placement = mutant.family() == 16 || mutant == Mutant::ParticipantOmitted;
+    let needs_placement = mutant.family() == 16
+        || matches!(mutant, Mutant::ParticipantOmitted | Mutant::BackupIgnoresLease);
     let violation_of = |seed: u64, limits: &Limits| {
         if needs_placement {
             placement::run(seed, limits.mutant).failures.remove(&seed).map(|(found, _)| found)

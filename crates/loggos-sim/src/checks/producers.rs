@@ -3,7 +3,8 @@
 //! Property: a simulated producer numbers its records from 0 across all epochs, and never gives up
 //! a batch. So its records in the log count up from 0 without a gap, whichever sessions carried
 //! them. The check looks at the records that a replica has appended, and uses neither sequences
-//! nor the model's decisions, which only feed the coverage.
+//! nor the model's decisions, which only feed the coverage. Batches of transactions may be given
+//! up, and are left to `checks/transactions.rs`.
 
 use std::collections::BTreeMap;
 
@@ -35,7 +36,9 @@ impl Producers {
     ) -> Result<(), Violation> {
         for (index, step) in steps.iter().enumerate() {
             let Command::Append(append) = &step.command else { continue };
-            let Some(batch) = append.producer else { continue };
+            let Some(batch) = append.producer.filter(|_| append.transactor.is_none()) else {
+                continue;
+            };
             if applied.layout.is_refused(index) {
                 branch_of(step.decided).into_iter().for_each(|branch| coverage.hit(branch));
                 continue;

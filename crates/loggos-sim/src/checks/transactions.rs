@@ -5,6 +5,8 @@
 //! - A read skips only aborted records, and those that compaction by key has removed.
 //! - Once a commit is acknowledged, each of its records has committed at its reported position.
 //! - No record commits if its writer has given it up, or was told that it was aborted.
+//! - A batch that is sent again within its transaction gets its first position or is rejected, even
+//!   if its producer has been evicted meanwhile.
 
 use loggos_base::{LogId, Position};
 
@@ -48,6 +50,14 @@ impl Transactions {
                         coverage
                             .hit(check_read((model, values), log, position, found).map_err(bad)?);
                     }
+                }
+                TransactionEvent::Retried { log, first, again } => {
+                    if again != first {
+                        return Err(bad(format!(
+                            "log {log} has a batch at {first} and at {again}"
+                        )));
+                    }
+                    coverage.hit(Check::TransactedRetryChecked);
                 }
                 TransactionEvent::Ended { commits, records } => {
                     for (log, position, record) in records {

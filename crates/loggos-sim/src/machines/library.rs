@@ -44,6 +44,7 @@ use loggos_base::GroupId;
 use loggos_base::rng::Rng;
 use loggos_client::{Client, ClientError, ClientOptions};
 use loggos_io::Event;
+use loggos_state::ProducerLimits;
 
 #[derive(Clone, Debug)]
 struct ClientSetup {
@@ -347,7 +348,9 @@ fn draw_setup(plan: &Plan, index: usize, net: HostNet, seed: u64) -> ClientSetup
         takes_backups: follows && !has_transactions && Rng::new(!seed).below(2) == 0,
         restores: plan.environment.limits.logs_max > 100
             && Rng::new(seed.rotate_left(7)).below(2) == 0,
-        produces: Rng::new(Stream::Library.seed(plan.seed, 13)).below(3) > 0,
+        // Outside a transaction, nothing keeps an evicted producer from repeating a batch.
+        produces: plan.session_limits.producers == ProducerLimits::default()
+            && Rng::new(Stream::Library.seed(plan.seed, 13)).below(3) > 0,
         batch_bytes_max: plan.log.batch_bytes_max(),
         has_changelog: plan.environment.has_changelogs,
         has_transactions,

@@ -50,7 +50,7 @@ pub(super) struct Transactions {
     listed: BTreeMap<LogId, Listed>,
     resolutions: BTreeMap<(LogId, u64), Resolution>,
     /// The branches that were reached since the checker last took them.
-    reached: Vec<Branch>,
+    pub reached: Vec<Branch>,
 }
 
 fn ranges(positions: &Positions) -> Vec<Range<u64>> {

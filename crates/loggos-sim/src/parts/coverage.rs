@@ -215,6 +215,7 @@ named! {
         TransactionTimedOut = "transaction timed out",
         TransactionFenced = "transaction aborted by a claim of its id",
         TransactionalIdEvicted = "transactional id evicted for a new one",
+        EvictedProducerRejected = "batch rejected for a producer evicted during its transaction",
         EndingIgnored = "delayed or fenced ending left a transaction open",
         LateAppendRejected = "append rejected outside its transaction",
         RangesExhausted = "transactional append rejected for want of ranges",
@@ -313,6 +314,7 @@ named! {
         CommittedRead = "record beside transactions read as it was committed",
         AbortedSkipped = "aborted record skipped by a reader",
         ReplacedSkipped = "replaced record beside transactions skipped by a reader",
+        TransactedRetryChecked = "retry within a transaction found to get its first position",
         OutcomeChecked = "transaction found to end as its writer knows",
         TransactedOffsetChecked = "offset found to follow its transaction",
     }

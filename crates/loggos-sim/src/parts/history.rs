@@ -182,6 +182,8 @@ pub(crate) enum TransactionEvent {
         positions: std::ops::Range<Position>,
         records: std::collections::BTreeMap<Position, Record>,
     },
+    /// A batch was acknowledged at `first`, and at `again` when its writer repeated it.
+    Retried { log: LogId, first: Position, again: Position },
     /// The writer of these acknowledged records knows that they have committed, or never will.
     Ended { commits: bool, records: Vec<(LogId, Position, Record)> },
 }

@@ -19,9 +19,10 @@ use std::sync::Arc;
 use loggos_base::{Configuration, GroupId, Incarnation, Member, NodeId, Slot};
 use loggos_log::{ReplicaStage, StoredReplica};
 use loggos_node::node::{AppliedSlot, Node};
-use loggos_protocol::mail::MailRequest;
+use loggos_protocol::mail::{MailChange, MailCommand, MailRequest};
 use loggos_protocol::placement::{ClusterMap, Founder, GroupPlacement, GroupStage, MoveReason};
 use loggos_protocol::token_records::TokenRecord;
+use loggos_protocol::transaction::TransactionChange;
 use loggos_state::{BatchView, CommandKind, StateMachine, configuration_of};
 
 use self::names::Names;
@@ -125,6 +126,8 @@ pub(super) struct Checker {
     pub tokens: Tokens,
     /// Requests that couriers may have sent, with their receivers. The nemesis repeats them.
     pub deliveries: Vec<(GroupId, MailRequest)>,
+    /// The groups that a backup has asked to pause their commits. The backup's client clears it.
+    pub paused: BTreeSet<GroupId>,
     pub journal: Journal,
 }
 
@@ -132,8 +135,8 @@ impl Checker {
     pub(super) fn new(plan: Plan) -> Checker {
         let founders = founded_by(plan.founder_ids().map(|node| (node, plan.incarnation(node))));
         let groups = (0..=plan.groups).map(|_| GroupHistory::new(founders.clone())).collect();
-        let (maps, names, tokens, deliveries, journal) = Default::default();
-        Checker { plan, groups, maps, names, tokens, deliveries, journal }
+        let (maps, names, tokens, deliveries, paused, journal) = Default::default();
+        Checker { plan, groups, maps, names, tokens, deliveries, paused, journal }
     }
 
     pub(super) fn group(&self, group: GroupId) -> &GroupHistory {
@@ -198,7 +201,7 @@ impl Checker {
                 {
                     self.on_configured(group, applied.slot, chosen).map_err(named)?;
                 }
-                has_changed |= self.on_commands(applied.batch.value());
+                has_changed |= self.on_commands(group, applied.batch.value());
             }
         }
         if has_changed {
@@ -208,7 +211,7 @@ impl Checker {
     }
 
     /// Notes a value that is applied for the first time. Returns whether it does more than append.
-    fn on_commands(&mut self, value: &[u8]) -> bool {
+    fn on_commands(&mut self, group: GroupId, value: &[u8]) -> bool {
         let Ok(batch) = BatchView::parse(value) else { return false };
         let creations = batch.commands().filter(|command| command.kind == CommandKind::CreateToken);
         for TokenRecord { stored, .. } in
@@ -216,6 +219,11 @@ impl Checker {
         {
             if self.tokens.has_revocation_begun(&stored.token.name) {
                 self.journal.note(Count::TokenRecreated, stored.token.name);
+            }
+        }
+        for mail in batch.commands().filter_map(|command| MailCommand::from_block(command.block)) {
+            if matches!(mail.change, MailChange::Transact(TransactionChange::Pause(_))) {
+                self.paused.insert(group);
             }
         }
         batch.commands().any(|command| command.kind != CommandKind::Append)

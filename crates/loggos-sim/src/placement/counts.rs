@@ -60,6 +60,8 @@ named! {
         CommittedAcrossGroups = "transaction committed across groups",
         TransactionAborted = "transaction aborted after a failed append",
         RecordAbandoned = "record left to its transaction's timeout",
+        BackupSuspended = "backup suspended beside transactions",
+        TransactionBackedUp = "transaction across groups found whole in a backup",
         OutcomeFoundOut = "outcome of an unanswered commit found out",
     }
 }

@@ -10,7 +10,7 @@ use std::time::Duration;
 use loggos_base::limits::{BLOCK_SIZE, KIB};
 use loggos_base::rng::Rng;
 use loggos_log::segment_bytes_min;
-use loggos_state::TransactionLimits;
+use loggos_state::{ProducerLimits, TransactionLimits};
 use loggos_testkit::disk::DiskTiming;
 
 use super::{CLIENTS_MAX, Limits, Plan, Stream, Workload, millis, pick};
@@ -299,7 +299,8 @@ fn shape_sweeps(plan: &mut Plan, limits: &Limits, rng: &mut Rng) {
     plan.environment.limits.node.oldest_first_percent = pick(rng, &[0, 50, 100]);
 }
 
-/// Draws tables so small that ids are evicted, and aborted records need sweeps of their own.
+/// Draws tables so small that ids and producers are evicted, and aborted records need sweeps of
+/// their own.
 fn shape_transactions(plan: &mut Plan) {
     let rng = &mut Rng::new(Stream::Transactions.seed(plan.seed, 1));
     plan.session_limits.transactions = TransactionLimits {
@@ -308,6 +309,13 @@ fn shape_transactions(plan: &mut Plan) {
         retention_ms: pick(rng, &[2000, 60_000]),
         ranges_max: pick(rng, &[16, 256, 256, TransactionLimits::DEFAULT.ranges_max]),
     };
+    if rng.below(2) == 0 {
+        plan.session_limits.producers = ProducerLimits {
+            count_max: pick(rng, &[1, 2, 6]),
+            protected_ms: pick(rng, &[5, 30]),
+            timeout_ms: pick(rng, &[100, 60_000]),
+        };
+    }
     plan.cache_bytes_max = plan.cache_bytes_max.min(64 * KIB);
 }
 

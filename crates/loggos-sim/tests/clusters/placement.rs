@@ -21,8 +21,13 @@ fn replicas_move_and_groups_are_added_under_faults() {
 
 #[test]
 fn transactions_span_groups_under_faults() {
-    let mut missing =
-        vec![Count::CommittedAcrossGroups, Count::TransactionAborted, Count::RecordAbandoned];
+    let mut missing = vec![
+        Count::CommittedAcrossGroups,
+        Count::TransactionAborted,
+        Count::RecordAbandoned,
+        Count::BackupSuspended,
+        Count::TransactionBackedUp,
+    ];
     for seed in 11..20 {
         let summary = run(seed, None);
         assert_passed(&summary);

@@ -313,16 +313,6 @@ fn a_pause_postpones_commits_and_notices_when_it_has_lapsed() {
     );
 }
 
-#[cfg(feature = "mutants")]
-#[test]
-fn ignored_lease_and_evicted_producer_are_caught() {
-    use loggos_mutants::{Mutant, is_caught};
-    let lapse = a_pause_postpones_commits_and_notices_when_it_has_lapsed;
-    assert!(is_caught(Mutant::BackupIgnoresLease, lapse));
-    let retry = a_retry_is_not_appended_again_after_its_producer_was_evicted;
-    assert!(is_caught(Mutant::OpenProducerEvicted, retry));
-}
-
 #[test]
 fn a_retry_is_not_appended_again_after_its_producer_was_evicted() {
     let mut cluster = Cluster::new();

@@ -1,40 +1,77 @@
 //! A client that takes incremental backups, with the code of `loggos backup`.
 //!
 //! Property: a backup lists each log that existed throughout it, up to a tail that covers every
-//! earlier acknowledgement, and has the right record at each retained position.
+//! earlier acknowledgement, and has the right record at each retained position. It has all records
+//! of a transaction or none, even if the client is suspended until its pause of the commits lapses.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
+use std::pin::pin;
+use std::time::Duration;
 
 use loggos_base::LogId;
 use loggos_base::rng::Rng;
 use loggos_client::LogStatus;
-use loggos_client::copy::{Copied, CopyError, LogCopier};
+use loggos_client::copy::{Copied, CopyError, LogCopier, Run};
 use loggos_protocol::Records;
 use tokio::time::sleep;
 
-use super::{Caller, Setback, insist, tolerate};
+use super::{Caller, Setback, Workload, insist, tolerate};
 use crate::checks::Violation;
 use crate::placement::checks::ensure;
 use crate::placement::counts::Count;
-use crate::plan::millis;
+use crate::plan::{millis, pick};
 
 const ATTEMPTS: u32 = 4;
+/// How long a backup is suspended. It may pause the commits for three seconds.
+const SUSPENDED_MS: (u64, u64) = (2700, 4500);
 
 #[derive(Default)]
 struct Backup {
     logs: Vec<LogStatus>,
-    /// The log and position of each record in this backup or an earlier one.
-    saved: BTreeSet<(u32, u64)>,
+    /// The log and position of each record or gap in this backup or an earlier one. A record of a
+    /// transaction has that transaction's index.
+    saved: BTreeMap<(u32, u64), Option<usize>>,
 }
 
 impl Backup {
+    fn add(&mut self, workload: &Workload, run: &Run) -> Result<(), Violation> {
+        let (log, transactions) = (LogId(run.log), &workload.transactions);
+        if run.is_gap() {
+            ensure!(transactions.has_log(log), "backups", "log {log} has a gap at {}", run.first);
+            self.saved.extend((run.first..run.end()).map(|at| ((run.log, at), None)));
+            return Ok(());
+        }
+        for (at, record) in (run.first..).zip(Records::new(&run.block)) {
+            let record = record.expect("the copier encodes valid blocks");
+            let body = record.parts().expect("the copier encodes valid records").body;
+            let transaction = if transactions.has_log(log) {
+                Some(transactions.observe(log, at, body)?)
+            } else {
+                workload.ledger(log).borrow_mut().observe(at, body)?;
+                None
+            };
+            self.saved.insert((run.log, at), transaction);
+        }
+        Ok(())
+    }
+
+    /// Forgets each of these logs from the given position on, so that it must be copied again.
+    fn rewind(&mut self, ends: &BTreeMap<u32, u64>) {
+        for (id, end) in ends {
+            self.saved.retain(|(log, at), _| log != id || at < end);
+            if let Some(log) = self.logs.iter_mut().find(|log| log.log == *id) {
+                log.tail = *end;
+            }
+        }
+    }
+
     /// `tails` are those that clients had seen when the backup began.
     fn check(&self, omitted: &[String], tails: &BTreeMap<u32, u64>) -> Result<(), Violation> {
         ensure!(omitted.is_empty(), "backups", "a backup omits {omitted:?}");
         for LogStatus { log, name, first, tail, .. } in &self.logs {
             let known = tails.get(log).copied().unwrap_or(0);
             ensure!(*tail >= known, "backups", "a backup ends {name} at {tail}, before {known}");
-            let missing = (*first..*tail).find(|at| !self.saved.contains(&(*log, *at)));
+            let missing = (*first..*tail).find(|at| !self.saved.contains_key(&(*log, *at)));
             ensure!(missing.is_none(), "backups", "a backup lacks record {missing:?} of {name}");
         }
         Ok(())
@@ -45,9 +82,35 @@ pub(super) async fn run(caller: &Caller<'_>, mut rng: Rng) -> Result<(), Violati
     let mut last = Backup::default();
     loop {
         sleep(millis(&mut rng, 100, 5000)).await;
-        let result = take(caller, &last).await;
+        let result = if caller.shared.borrow().plan.has_transactions && rng.below(4) > 0 {
+            suspend_once(caller, take(caller, &last), &mut rng).await
+        } else {
+            take(caller, &last).await
+        };
         tolerate(result.map(|next| last = next))?;
     }
+}
+
+/// Suspends `backup` soon after it has paused the commits, when it is likely to be between the
+/// listings of two groups.
+async fn suspend_once<T>(caller: &Caller<'_>, backup: impl Future<Output = T>, rng: &mut Rng) -> T {
+    caller.checker().paused.clear();
+    let (mut backup, delay_ms_max) = (pin!(backup), pick(rng, &[5, 15, 45]));
+    let moment = async {
+        // It pauses one group first, and then all others at once.
+        while caller.checker().paused.len() < 2 {
+            sleep(Duration::from_millis(2)).await;
+        }
+        sleep(millis(rng, 0, delay_ms_max)).await;
+    };
+    tokio::select! {
+        biased;
+        result = &mut backup => return result,
+        () = moment => {}
+    }
+    caller.count(Count::BackupSuspended);
+    sleep(millis(rng, SUSPENDED_MS.0, SUSPENDED_MS.1)).await;
+    backup.await
 }
 
 /// In a healed cluster, a full backup must succeed.
@@ -59,24 +122,14 @@ pub(super) async fn finish(caller: &Caller<'_>) -> Result<(), Violation> {
 async fn take(caller: &Caller<'_>, last: &Backup) -> Result<Backup, Setback> {
     let (began, tails) = (caller.checker().names.now(), caller.workload.tails());
     let mut copier = LogCopier::new(&caller.client, &last.logs, ATTEMPTS);
-    let mut saved = last.saved.clone();
-    let backup = loop {
-        match copier.step().await {
-            // Only the coverage of these logs is checked, since their ledgers would have gaps.
-            Ok(Copied::Run(_, run)) if caller.workload.transactions.has_log(LogId(run.log)) => {
-                saved.extend((run.first..run.end()).map(|at| (run.log, at)));
-            }
-            Ok(Copied::Run(_, run)) => {
-                let ledger = caller.workload.ledger(LogId(run.log));
-                for (at, record) in (run.first..).zip(Records::new(&run.block)) {
-                    let record = record.expect("the copier encodes valid blocks");
-                    let parts = record.parts().expect("the copier encodes valid records");
-                    ledger.borrow_mut().observe(at, parts.body)?;
-                    saved.insert((run.log, at));
-                }
-            }
-            Ok(Copied::Restart(log)) => saved.retain(|(other, _)| *other != log),
-            Ok(Copied::Point(logs)) => break Backup { logs, saved },
+    let mut backup = Backup { logs: Vec::new(), saved: last.saved.clone() };
+    backup.logs = loop {
+        let step = copier.step().await;
+        backup.rewind(&copier.take_rewinds());
+        match step {
+            Ok(Copied::Run(_, run)) => backup.add(caller.workload, &run)?,
+            Ok(Copied::Restart(log)) => backup.rewind(&BTreeMap::from([(log, 0)])),
+            Ok(Copied::Point(logs)) => break logs,
             Err(error @ CopyError::MissingRecord(..)) => {
                 return Err(Violation::new("backups", error).into());
             }
@@ -85,6 +138,11 @@ async fn take(caller: &Caller<'_>, last: &Backup) -> Result<Backup, Setback> {
     };
     let omitted = caller.checker().names.check_listed(&backup.logs, began)?;
     backup.check(&omitted, &tails)?;
+    if caller.workload.transactions.check_whole(backup.saved.values().flatten().copied())? > 0 {
+        caller.count(Count::TransactionBackedUp);
+    }
     caller.count(Count::BackedUp);
+    // The next backup copies the records that were undecided again.
+    backup.rewind(copier.stable_positions());
     Ok(backup)
 }

@@ -48,6 +48,10 @@ fn record(entry: usize, append: usize) -> [Vec<u8>; 1] {
     [format!("{entry} {append}").into_bytes()]
 }
 
+fn spans_groups(logs: &[LogId]) -> bool {
+    logs.iter().any(|log| log.group() != logs[0].group())
+}
+
 impl Transactions {
     pub(super) fn has_log(&self, log: LogId) -> bool {
         self.logs.borrow().contains_key(&log)
@@ -127,7 +131,27 @@ impl Transactions {
         Ok(())
     }
 
-    fn observe(&self, log: LogId, at: u64, bytes: &[u8]) -> Result<(), Violation> {
+    /// Checks that each transaction has all of its records in a backup, or none. `saved` has the
+    /// index of the transaction of each record. Returns how many of them span groups.
+    pub(super) fn check_whole(
+        &self,
+        saved: impl Iterator<Item = usize>,
+    ) -> Result<usize, Violation> {
+        let (entries, mut counts) = (self.entries.borrow(), BTreeMap::<usize, usize>::new());
+        saved.for_each(|index| *counts.entry(index).or_default() += 1);
+        for (index, count) in &counts {
+            let entry = &entries[*index];
+            ensure!(
+                *count == entry.logs.len(),
+                "backups",
+                "a backup has only {count} of the records of {entry:?}"
+            );
+        }
+        Ok(counts.keys().filter(|index| spans_groups(&entries[**index].logs)).count())
+    }
+
+    /// Checks a record that has been read, and returns the index of its transaction.
+    pub(super) fn observe(&self, log: LogId, at: u64, bytes: &[u8]) -> Result<usize, Violation> {
         let indexes = str::from_utf8(bytes).ok().and_then(|text| text.split_once(' '));
         let indexes =
             indexes.and_then(|(entry, append)| entry.parse().ok().zip(append.parse().ok()));
@@ -144,7 +168,7 @@ impl Transactions {
             "transactions",
             "log {log} has a repeated or misplaced record at {at}"
         );
-        Ok(())
+        Ok(index)
     }
 }
 
@@ -202,7 +226,7 @@ impl Session<'_> {
             Ok(appended) if !is_doomed => {
                 let reported = Some(appended.iter().map(|of| of.first.0).collect());
                 self.all.update(index, |of| (of.commits, of.reported) = (Some(true), reported))?;
-                if logs.iter().any(|log| log.group() != logs[0].group()) {
+                if spans_groups(&logs) {
                     self.count(Count::CommittedAcrossGroups);
                 }
                 Ok(())
@@ -274,7 +298,9 @@ impl Session<'_> {
             )
             .into());
         }
-        batch.iter().try_for_each(|found| self.all.observe(log, found.position.0, &found.bytes))?;
+        for found in batch.iter() {
+            self.all.observe(log, found.position.0, &found.bytes)?;
+        }
         self.all.logs.borrow_mut().entry(log).and_modify(|read| *read = next.max(*read));
         Ok(next == tail)
     }

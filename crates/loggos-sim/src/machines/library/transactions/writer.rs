@@ -1,10 +1,13 @@
 //! A writer of transactions, in both generations of Kafka's protocol. It commits, aborts, stalls
 //! beyond its timeout, disappears, takes over the ids of others, and sends old requests again.
+//! Half of its ids have sequence numbers, and repeat batches as a Kafka producer does.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use bytes::Bytes;
 use loggos_base::rng::Rng;
 use loggos_client::{AppendError, AppendOptions, AsRecord, Client, LogId, Position, ProduceError};
 use loggos_protocol::push_record_parts;
@@ -20,7 +23,7 @@ use crate::machines::library::workload::Report;
 use crate::parts::changelog;
 use crate::parts::history::TransactionEvent;
 use crate::parts::record::{ENVELOPED_SIZE_MIN, Record, ValueId};
-use crate::plan::pick;
+use crate::plan::{millis, pick};
 
 /// The number of ids for which all writers compete.
 const SHARED_IDS: u64 = 3;
@@ -38,6 +41,36 @@ struct ClaimedId {
     /// Whether its endings name their transaction. Otherwise they raise the epoch.
     uses_numbers: bool,
     last_ending: Option<TransactionChange>,
+    /// The next sequence number in each log, or `None` if its appends have no sequence numbers.
+    sequences: Option<BTreeMap<LogId, u32>>,
+}
+
+impl ClaimedId {
+    fn header(&self, log: &Log) -> ProducerHeader {
+        let mut header = ProducerHeader::unsequenced(self.user);
+        if let Some(sequences) = &self.sequences {
+            header.batch.first_sequence = sequences.get(&log.client.log()).copied().unwrap_or(0);
+        }
+        header
+    }
+
+    /// Moves the log's sequence number past an append. After a failure the next number may be
+    /// unknown, so the id goes on without any.
+    fn advance(&mut self, log: &Log, appended: &Result<Written, ProduceError>) {
+        match (&mut self.sequences, appended) {
+            (Some(sequences), Ok(records)) => {
+                *sequences.entry(log.client.log()).or_default() += records.len() as u32;
+            }
+            _ => self.sequences = None,
+        }
+    }
+
+    /// Takes on the epoch that an ending has returned. A new one begins at sequence number 0.
+    fn continue_as(&mut self, user: Transactor) {
+        if std::mem::replace(&mut self.user, user) != user {
+            self.sequences.iter_mut().for_each(BTreeMap::clear);
+        }
+    }
 }
 
 pub(super) struct Writer {
@@ -73,7 +106,8 @@ impl Writer {
         let Some(number) = self.join(&id).await else { return false };
         for log in &host.logs {
             // More aborted records would only delay the sweep that a refused log is waiting for.
-            let Ok(records) = self.append(log, Some(id.user)).await else {
+            let Ok(records) = self.append(log, Some(ProducerHeader::unsequenced(id.user))).await
+            else {
                 self.end(&mut id, number, false, written).await;
                 return false;
             };
@@ -99,7 +133,8 @@ impl Writer {
         };
         let claim = Claim { nonce, timeout_ms, expected: None };
         let user = self.change(TransactionChange::Claim(name.clone(), claim)).await?.transactor;
-        Some(ClaimedId { name, user, timeout_ms, uses_numbers: self.one_in(2), last_ending: None })
+        let (uses_numbers, sequences) = (self.one_in(2), self.one_in(2).then(BTreeMap::new));
+        Some(ClaimedId { name, user, timeout_ms, uses_numbers, last_ending: None, sequences })
     }
 
     /// Begins a transaction, and returns its number.
@@ -114,7 +149,9 @@ impl Writer {
         let (mut written, mut commits) = (Written::new(), !self.one_in(3));
         for _ in 0..=self.rng.below(4) {
             let log = host.draw_log(&mut self.rng);
-            match self.append(log, Some(user)).await {
+            let appended = self.append(log, Some(id.header(log))).await;
+            id.advance(log, &appended);
+            match appended {
                 Ok(records) => written.extend(records),
                 Err(ProduceError::Append(error)) => commits &= error.had_no_effect(),
                 Err(_) => {}
@@ -135,7 +172,8 @@ impl Writer {
         if self.one_in(5) {
             let log = host.draw_log(&mut self.rng);
             // In the older protocol, a delayed join may have begun another transaction.
-            if self.append(log, Some(user)).await.is_ok() && has_ended && !id.uses_numbers {
+            let header = ProducerHeader::unsequenced(user);
+            if self.append(log, Some(header)).await.is_ok() && has_ended && !id.uses_numbers {
                 let text = format!("{user:?} appends after the end of its transaction");
                 host.reports.push(Report::Complaint(text));
             }
@@ -153,7 +191,7 @@ impl Writer {
         let is_final = !id.uses_numbers && !id.name.starts_with(KAFKA_PREFIX);
         match reply {
             Ok(Ok(standing)) => {
-                id.user = standing.transactor;
+                id.continue_as(standing.transactor);
                 self.report(commits, written);
                 return true;
             }
@@ -170,11 +208,11 @@ impl Writer {
         self.host.reports.push(Report::Transaction(TransactionEvent::Ended { commits, records }));
     }
 
-    /// Appends a few records, within the transaction of `user` if there is one.
+    /// Appends a few records, within a transaction if there is a `header`.
     async fn append(
         &mut self,
         log: &Log,
-        user: Option<Transactor>,
+        header: Option<ProducerHeader>,
     ) -> Result<Written, ProduceError> {
         let fitting = self.host.setup.batch_bytes_max / changelog::RECORD_BYTES_MAX;
         let count = 1 + self.rng.below(fitting.clamp(1, RECORDS_MAX) as u64);
@@ -197,12 +235,20 @@ impl Writer {
             }
             let options =
                 AppendOptions { if_tail: log.has_keys.then_some(Position(tail)), fence: None };
-            let (block, header) =
-                ((block.into(), count as u32), user.map(ProducerHeader::unsequenced));
-            match log.client.queue_producer_block(block, options, header, None).await.await {
+            let block = (Bytes::from(block), count as u32);
+            let send = || log.client.queue_producer_block(block.clone(), options, header, None);
+            match send().await.await {
                 Ok(first) => {
                     log.tail.fetch_max(first.0 + count, Ordering::Relaxed);
                     let number = log.client.log().within_group();
+                    if header.is_some_and(|of| of.sequenced().is_some()) && self.one_in(2) {
+                        // The pause gives other producers time to evict this one.
+                        sleep(millis(&mut self.rng, 0, 60)).await;
+                        if let Ok(again) = send().await.await {
+                            let retry = TransactionEvent::Retried { log: number, first, again };
+                            self.host.reports.push(Report::Transaction(retry));
+                        }
+                    }
                     let placed = (first.0..).zip(records);
                     return Ok(placed.map(|(at, record)| (number, Position(at), record)).collect());
                 }
