@@ -1,8 +1,9 @@
 //! A client that takes incremental backups, with the code of `loggos backup`.
 //!
 //! Property: a backup lists each log that existed throughout it, up to a tail that covers every
-//! earlier acknowledgement, and has the right record at each retained position. It has all records
-//! of a transaction or none, even if the client is suspended until its pause of the commits lapses.
+//! earlier acknowledgement, and has the right record at each retained position. It has every
+//! transaction whose commit was acknowledged before it began. Of any other one it has all records
+//! or none, even if the client is suspended until its pause of the commits lapses.
 
 use std::collections::BTreeMap;
 use std::pin::pin;
@@ -121,6 +122,8 @@ pub(super) async fn finish(caller: &Caller<'_>) -> Result<(), Violation> {
 
 async fn take(caller: &Caller<'_>, last: &Backup) -> Result<Backup, Setback> {
     let (began, tails) = (caller.checker().names.now(), caller.workload.tails());
+    let transactions = &caller.workload.transactions;
+    let committed = transactions.committed();
     let mut copier = LogCopier::new(&caller.client, &last.logs, ATTEMPTS);
     let mut backup = Backup { logs: Vec::new(), saved: last.saved.clone() };
     backup.logs = loop {
@@ -138,7 +141,7 @@ async fn take(caller: &Caller<'_>, last: &Backup) -> Result<Backup, Setback> {
     };
     let omitted = caller.checker().names.check_listed(&backup.logs, began)?;
     backup.check(&omitted, &tails)?;
-    if caller.workload.transactions.check_whole(backup.saved.values().flatten().copied())? > 0 {
+    if transactions.check_whole(&committed, backup.saved.values().flatten().copied())? > 0 {
         caller.count(Count::TransactionBackedUp);
     }
     caller.count(Count::BackedUp);

@@ -131,13 +131,22 @@ impl Transactions {
         Ok(())
     }
 
-    /// Checks that each transaction has all of its records in a backup, or none. `saved` has the
-    /// index of the transaction of each record. Returns how many of them span groups.
+    /// The indexes of the transactions that their clients know to have committed.
+    pub(super) fn committed(&self) -> Vec<usize> {
+        let entries = self.entries.borrow();
+        (0..entries.len()).filter(|index| entries[*index].commits == Some(true)).collect()
+    }
+
+    /// Checks that a backup has all records of the `required` transactions, and all or none of each
+    /// other one. `saved` has the index of the transaction of each record. Returns how many of the
+    /// saved transactions span groups.
     pub(super) fn check_whole(
         &self,
+        required: &[usize],
         saved: impl Iterator<Item = usize>,
     ) -> Result<usize, Violation> {
-        let (entries, mut counts) = (self.entries.borrow(), BTreeMap::<usize, usize>::new());
+        let entries = self.entries.borrow();
+        let mut counts = BTreeMap::from_iter(required.iter().map(|index| (*index, 0)));
         saved.for_each(|index| *counts.entry(index).or_default() += 1);
         for (index, count) in &counts {
             let entry = &entries[*index];
