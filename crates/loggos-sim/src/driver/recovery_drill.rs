@@ -12,7 +12,8 @@
 //! - Its status names the records that were reported as missing before the recovery, except for
 //!   those with copies in slots that it had accepted but did not know to be chosen.
 //! - Once these are abandoned it holds every record, so members can be added again.
-//! - It loses no record by having removed a segment, unless its disk has been full.
+//! - It needs no slot that it has removed, unless its disk has been full. After a snapshot, it may
+//!   have removed the originals of records whose copies it had yet to fetch.
 //! - If records are missing, it completes an upload that it had accepted, which may hold them.
 //! - The kept positions can be read. Exactly the missing records are marked as lost, and the others
 //!   that it had applied have their content and their timestamp. A record is missing if its newest
