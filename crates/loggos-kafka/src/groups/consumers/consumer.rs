@@ -33,6 +33,8 @@ pub(super) struct Consumer {
     pub is_settled: bool,
     /// Whether the member has confirmed to this coordinator that it knows its partitions.
     pub is_informed: bool,
+    /// Whether the last reply may have told the member to start on further partitions.
+    pub has_new_grant: bool,
     /// Since when the member has been holding revoked partitions without releasing any, or has been
     /// missing its replies.
     pub stalled_since: Option<Duration>,
@@ -57,7 +59,12 @@ impl Consumer {
             holdings.note_report(owned);
             self.is_informed = holdings.is_acknowledged();
         }
-        if self.is_settled {
+        // The first report after a grant may omit partitions that librdkafka is about to start on.
+        // Revoking them now would release them at once, and give them two owners.
+        let may_be_starting = std::mem::take(&mut self.has_new_grant)
+            && owned.is_some()
+            && holdings.unreported().any(|partition| !target.contains(partition));
+        if self.is_settled || may_be_starting {
             self.stalled_since = None;
             return false;
         }
@@ -74,7 +81,8 @@ impl Consumer {
             }
         }
 
-        let takes_epoch = !released.is_empty() || !granted.is_empty();
+        self.has_new_grant = !granted.is_empty();
+        let takes_epoch = !released.is_empty() || self.has_new_grant;
         if takes_epoch {
             holdings.advance(last_epoch);
             holdings.grant(granted);
@@ -104,11 +112,12 @@ impl Consumer {
     /// new epoch, which makes all of its earlier requests stale.
     pub(super) fn restart(&mut self, pool: &mut Pool, last_epoch: &mut i32, now: Duration) {
         let before = *last_epoch;
+        self.has_new_grant = false;
         self.reconcile(Some(&Owned::new()), pool, last_epoch, now);
         if *last_epoch == before {
             self.holdings.advance(last_epoch);
         }
         self.holdings.renew();
-        self.is_informed = false;
+        (self.is_informed, self.has_new_grant) = (false, true);
     }
 }

@@ -49,6 +49,11 @@ impl Holdings {
         self.grants.iter().filter(|(_, grant)| !grant.is_revoked).map(|(partition, _)| partition)
     }
 
+    /// The partitions that the member's last report has omitted.
+    pub(super) fn unreported(&self) -> impl Iterator<Item = &Partition> {
+        self.grants.iter().filter(|(_, grant)| !grant.is_reported).map(|(partition, _)| partition)
+    }
+
     pub(super) fn has_revoked(&self) -> bool {
         self.grants.values().any(|grant| grant.is_revoked)
     }

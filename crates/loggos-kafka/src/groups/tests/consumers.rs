@@ -124,6 +124,24 @@ fn a_partition_moves_only_after_its_release() {
     assert_eq!(group.commit(&outsider()), Err(Code::UnknownMemberId));
 }
 
+/// librdkafka can send its old partitions with its new epoch, and then start on the new ones.
+#[test]
+fn a_report_that_crosses_a_grant_releases_nothing() {
+    let (group, mut first, mut second) =
+        (&mut Fixture::load(&[]), Client::new("a", None), Client::new("b", None));
+    assert_eq!((first.beat(group), second.beat(group)), (4, 0));
+    Client { owned: Vec::new(), ..first.clone() }.send(group, true).unwrap();
+    assert_eq!(second.beat(group), 0);
+    assert_eq!((first.beat(group), first.beat(group), second.beat(group)), (2, 2, 2));
+
+    second.with_epoch(LEAVING).send(group, false).unwrap();
+    let (old, mut third) = (first.owned.clone(), Client::new("c", None));
+    assert_eq!((first.beat(group), third.beat(group)), (4, 0));
+    Client { owned: old, ..first.clone() }.send(group, true).unwrap();
+    assert_eq!(third.beat(group), 0);
+    assert_eq!((first.beat(group), first.beat(group), third.beat(group)), (2, 2, 2));
+}
+
 #[test]
 fn settled_members_write_nothing_and_keep_their_partitions_across_a_failover() {
     let (group, first, second) = &mut pair(None);
