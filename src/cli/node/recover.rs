@@ -37,18 +37,22 @@ use crate::cli::output::{Output, write_rows};
 const WARNING: &str = "ACKNOWLEDGED RECORDS MAY BE LOST. Each log keeps the records below the \
     highest tail listed above, and later ones up to the first slot that no survivor holds. \
     Positions after those may be assigned a second time, and fencing tokens and trims may be \
-    rolled back. Never start an abandoned member again. Revoked access tokens may work again: \
-    check `loggos token list`.";
+    rolled back. A transaction whose commit no survivor holds is aborted, even below those tails. \
+    Never start an abandoned member again. Revoked access tokens may work again: check \
+    `loggos token list`.";
 
-const GAPS_ADVICE: &str = "SOME RECORDS ARE MISSING, because a survivor was still fetching them \
-    or had just freed them. Once the survivors run, `loggos status` lists those that they have not \
-    found again, and prints the command to discard them. Until then they cannot be read, and no \
-    member can be added. If the cluster has a tier, first look for them there with \
+const GAPS_ADVICE: &str = "SOME RECORDS ARE MISSING, because the survivors had not yet fetched \
+    them or had already freed them. Once the survivors run, `loggos status` lists those that they \
+    have not found again, and prints the command to discard them. Until then they cannot be read, \
+    and no member can be added. If the cluster has a tier, first look for them there with \
     `loggos restore --from-tier URL --check`.";
 
-const ORIGINALS_ADVICE: &str = "COPY THE SURVIVORS' DIRECTORIES BEFORE YOU START THEM. One was \
-    still fetching records that another one may have. If compaction has moved those records since, \
-    the other survivor discards them when it catches up. They can then be recovered from its copy.";
+const ORIGINALS_ADVICE: &str = "COPY THE SURVIVORS' DIRECTORIES BEFORE YOU START THEM. One lacks \
+    records that another one may have. A survivor that is behind may discard such records when it \
+    catches up. They can then be recovered from its copy.";
+
+const WITNESS_NOTE: &str = "A witness keeps only recent records, so it is expected to lack older \
+    ones. Check the reports of the other survivors for them.";
 
 /// The positions of one log that a survivor knows to be chosen.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -109,12 +113,13 @@ fn lost_ranges<'a>(logs: &[&'a LogPositions]) -> Vec<LostRange<'a>> {
     lost.collect()
 }
 
-/// Explains what the survivors' gaps mean.
+/// Explains what the survivors' gaps mean. `logs` must not include those of witnesses.
 fn advise_on_gaps(logs: &[&LogPositions], lost: &[LostRange<'_>], has_several_survivors: bool) {
     if !lost.is_empty() {
         note!("{GAPS_ADVICE}");
     }
-    if has_several_survivors && logs.iter().any(|log| !log.missing.is_empty()) {
+    let has_gaps = !lost.is_empty() || logs.iter().any(|log| !log.missing.is_empty());
+    if has_several_survivors && has_gaps {
         note!("{ORIGINALS_ADVICE}");
     }
 }
@@ -327,7 +332,12 @@ fn report(
     }
     output.flush()?;
     note!("{WARNING}");
-    advise_on_gaps(&logs, &lost, decision.survivors.len() > 1);
+    if here.iter().all(|of| of.is_witness) {
+        note!("{WITNESS_NOTE}");
+    } else {
+        let full = here.iter().filter(|of| !of.is_witness).flat_map(|of| &of.logs);
+        advise_on_gaps(&Vec::from_iter(full), &lost, decision.survivors.len() > 1);
+    }
     if args.dry_run {
         note!("No member was abandoned: this was a dry run.");
     } else if here.len() < decision.survivors.len() {

@@ -170,6 +170,52 @@ fn survivor_names_the_records_that_it_had_not_fetched_and_grows_again() {
     }
 }
 
+/// A witness drops the slots that the voters hold, even if a learner still needs them.
+#[test]
+fn learner_goes_on_beside_a_witness_that_has_dropped_the_slots_it_missed() {
+    let mut cluster = Cluster::formatted_with(2, &["--segment-bytes", "4194304"]);
+    (0..2).for_each(|index| cluster.start_node(index));
+    let [witness, learner] = ["witness", "learner"].map(|role| {
+        let address = free_address();
+        let index = cluster.format_newcomer(address.clone());
+        cluster.start_node_with(index, &["--held-bytes", "0"]);
+        cluster.command(&format!("member add {}={address} --{role}", index + 1)).unwrap();
+        index
+    });
+    for position in 0..4 {
+        append(&cluster, position..position + 1);
+        cluster.wait_until_durable();
+    }
+    // Its disk does not show yet that the last slots are chosen.
+    cluster.kill_node(learner);
+    append(&cluster, 4..5);
+    let missed = cluster.client().status().unwrap().chosen;
+    append(&cluster, 5..30);
+    wait_for("the witness has dropped the slots", || {
+        (cluster.nodes[witness].status()?.trimmed >= missed).then_some(())
+    });
+    [0, 1, witness].into_iter().for_each(|index| cluster.kill_node(index));
+
+    let flags = "--abandon-members 1,2 --survivors 3,4";
+    let report = recover(&cluster, witness, flags).unwrap();
+    let id = report["cluster_id"].as_str().unwrap();
+    let report = recover(&cluster, learner, &format!("{flags} --cluster-id {id}")).unwrap();
+    let log = report["logs"].as_array().unwrap().iter().find(|log| log["name"] == "default");
+    let tail = log.unwrap()["tail"].as_u64().unwrap();
+    assert!(tail > 0, "{report}");
+    [witness, learner].into_iter().for_each(|index| cluster.start_node(index));
+    let command = wait_for("the status names the lost records", || {
+        let status = cluster.command("status").unwrap_or_else(|why| why);
+        Some(status.split_once("with: loggos ")?.1.lines().next()?.to_owned())
+    });
+    cluster.command(&command).unwrap();
+
+    check_records(&cluster, learner, 0..tail);
+    let read = read_own(&cluster, learner, LogId(0), 4).unwrap();
+    assert!(read.iter().next().unwrap().headers.get(LOST_HEADER).is_some());
+    cluster.client().append(&["after"]).unwrap();
+}
+
 #[test]
 fn removed_member_is_refused_as_a_survivor() {
     let mut cluster = Cluster::start(4);

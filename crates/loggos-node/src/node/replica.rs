@@ -30,6 +30,7 @@ use std::sync::Arc;
 use tracing::{info, warn};
 
 use super::apply::applier::Applier;
+use super::catch_up::gaps::Gaps;
 use super::catch_up::log_reader::{LogReader, StreamKind};
 use super::catch_up::snapshots::{OwnState, Snapshots};
 use super::commit::pending_writes::{OnDurable, PendingWrites};
@@ -292,7 +293,7 @@ impl Node {
                         self.on_durable(now, then);
                     }
                 }
-                LogEvent::SnapshotDurable(slot) => self.install_snapshot(now, slot),
+                LogEvent::SnapshotDurable(slot) => self.install_snapshot(io, slot),
                 LogEvent::PromiseDurable(upto) => {
                     while let Some(then) = self.writes.next_durable_promise(upto) {
                         self.on_durable(now, then);
@@ -448,9 +449,11 @@ impl Node {
         let fetch_from = self.kept_slots().fetch_from();
         let free_bytes = self.snapshots.has_state().then(|| io.free_bytes().ok()).flatten();
         let table_bytes_max = free_bytes.map(|free| self.log.checkpoint_growth_max(free));
+        let survivors = self.snapshots.has_state().then(|| self.other_survivors()).flatten();
         let own = OwnState {
             applier: &self.applier,
             accepted: &accepted,
+            survivors: survivors.as_deref(),
             is_founded,
             fetch_from,
             table_bytes_max,
@@ -458,14 +461,26 @@ impl Node {
         self.snapshots.advance(now, source, own, &mut self.log, &mut self.peers);
     }
 
+    /// The other survivors of a `loggos recover`, as long as abandoned nodes are still members.
+    fn other_survivors(&self) -> Option<Vec<NodeId>> {
+        let abandonment = &self.options.paxos.abandonment;
+        let others = abandonment.survivors.iter().copied().filter(|id| *id != self.core.id());
+        abandonment.concerns(&self.identity().member_ids()).then(|| others.collect())
+    }
+
     /// Installs a durable snapshot, unless this node leads or already has newer state.
-    fn install_snapshot(&mut self, now: Instant, slot: Slot) {
-        let applied = self.applier.machine().applied();
+    fn install_snapshot<I: Io>(&mut self, io: &mut I, slot: Slot) {
+        let (now, applied) = (io.now(), self.applier.machine().applied());
         let leads = self.role == Role::Leader;
         let Some(state) = self.snapshots.on_durable(slot, applied, leads) else { return };
         info!(%slot, %applied, "a snapshot is installed");
         self.log.skip_through(slot, &state.confirmed);
         self.applier.install(state.machine, state.layouts);
+        // Finding the gaps blocks, so it is done only if no peer may have the records.
+        let may_be_lost = self.other_survivors().is_some() || self.snapshots.backfill().has_gaps();
+        let machine = self.applier.machine();
+        let gaps = may_be_lost.then(|| Gaps::find_if_any(io, &mut self.log, machine));
+        self.snapshots.set_gaps(gaps.flatten());
         self.checkpoints.note_snapshot(slot);
         // The snapshot may skip this node's own proposals, whose outcomes are then unknown.
         self.proposer.appends.fail_proposed(&mut self.replies);

@@ -92,9 +92,7 @@ pub(super) fn find_gaps<I: Storage>(
     {
         log.count_removed_as_missing(machine.first_needed_slot());
     }
-    log.missing_from(machine.first_needed_slot()).filter(|_| may_be_lost)?;
-    let gaps = Gaps::find(io, log, machine.logs());
-    gaps.inspect_err(|error| warn!(%error, "cannot tell which records the log lacks")).ok()
+    may_be_lost.then(|| Gaps::find_if_any(io, log, machine)).flatten()
 }
 
 fn report(recovered: &LogRecovered, applier: &Applier) {

@@ -67,7 +67,7 @@ pub(crate) struct Backfill {
     has_silent_peer: bool,
     /// Whether, in the last pass, every peer replied that it lacks all of the missing slots.
     is_exhausted: bool,
-    /// The records in the missing slots, if they were computed at startup.
+    /// The records in the missing slots, if the members that had them may be gone.
     gaps: Option<Gaps>,
 }
 
@@ -105,9 +105,13 @@ impl Backfill {
         self.gaps.iter_mut().for_each(|gaps| gaps.note_applied(layout));
     }
 
-    /// Drops the gaps, because a newer snapshot has replaced the state that they were computed for.
-    pub(crate) fn forget_gaps(&mut self) {
-        self.gaps = None;
+    pub(crate) fn has_gaps(&self) -> bool {
+        self.gaps.is_some()
+    }
+
+    /// Replaces the gaps after a snapshot. The peers have yet to be asked for the new ones.
+    pub(crate) fn set_gaps(&mut self, gaps: Option<Gaps>) {
+        (self.gaps, self.is_exhausted) = (gaps, false);
     }
 
     /// Whether slots have been asked for, or are being written.
@@ -125,7 +129,7 @@ impl Backfill {
         peers: &mut Peers,
     ) {
         if self.gaps.is_some() && log.missing_from(keep_from).is_none() {
-            self.forget_gaps();
+            self.gaps = None;
         }
         self.is_exhausted |= peers.count() == 0;
         if self.pause_until.is_some_and(|until| until > now) {
@@ -220,7 +224,7 @@ impl Backfill {
             // The slot was requested twice.
             Err(why) => return debug!(%slot, %why, "dropping a slot"),
         }
-        self.gaps.iter_mut().for_each(|gaps| gaps.note_held(slot, &layout));
+        self.gaps.iter_mut().for_each(|gaps| gaps.note_fetched(slot, &layout, log));
         self.fetched += 1;
         self.attempts = 0;
         self.typical_bytes = value.memory_size();

@@ -12,7 +12,8 @@ use std::ops::Range;
 use loggos_base::{LogId, Position, Slot, SlotLayout};
 use loggos_io::Storage;
 use loggos_log::{Log, LogError};
-use loggos_state::{KeptRun, Logs};
+use loggos_state::{KeptRun, Logs, StateMachine};
+use tracing::warn;
 
 /// The retained records that are missing from this replica's disk.
 #[derive(Debug)]
@@ -47,13 +48,30 @@ impl Gaps {
         Ok(gaps)
     }
 
+    /// Like [`Gaps::find`], but returns `None` if no needed slot is missing, or after an error.
+    pub(crate) fn find_if_any<S: Storage>(
+        storage: &mut S,
+        log: &mut Log,
+        machine: &StateMachine,
+    ) -> Option<Gaps> {
+        log.missing_from(machine.first_needed_slot())?;
+        let gaps = Gaps::find(storage, log, machine.logs());
+        gaps.inspect_err(|error| warn!(%error, "cannot tell which records the log lacks")).ok()
+    }
+
     pub(crate) fn last_slot(&self) -> Slot {
         self.last_slot
     }
 
+    /// Updates the gaps after a missing slot has been appended to `log`.
+    pub(crate) fn note_fetched(&mut self, slot: Slot, layout: &SlotLayout, log: &Log) {
+        self.last_slot = self.last_slot.min(log.trimmed());
+        self.note_held(slot, layout);
+    }
+
     /// Closes the gaps that a slot in the log fills. Only the newest copy of a record counts,
     /// because segment compaction reads no other.
-    pub(crate) fn note_held(&mut self, slot: Slot, layout: &SlotLayout) {
+    fn note_held(&mut self, slot: Slot, layout: &SlotLayout) {
         self.close(layout, |gap| gap.is_original != layout.is_relocated() && gap.slot <= slot);
     }
 

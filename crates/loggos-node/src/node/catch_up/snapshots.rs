@@ -7,7 +7,7 @@
 //!    asks for one chunk after the other, with a pause between them, so that commits keep their
 //!    latency. Each frame has a checksum, and so has the state.
 //! 2. The positions of the retained records in the newest slots that the state covers
-//!    ([`super::layout_table`]). When all of that has arrived and is valid, it is written to both
+//!    ([`super::complete_state`]). When all of that has arrived and is valid, it is written to both
 //!    checkpoints with the state ([`loggos_log::Log::write_snapshot`]); only then does the node
 //!    resume from it. Until that point, even across a crash, the node keeps its old state.
 //! 3. Those records: see [`super::backfill`]. The node participates fully meanwhile, but cannot
@@ -19,20 +19,16 @@
 //!
 //! No part touches a promise, or a value accepted above the snapshot's slot.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::rc::Rc;
 use std::time::Duration;
 
-use loggos_base::{Batch, Checksum, Founding, Instant, NodeId, Slot, SlotLayout};
-use loggos_log::{AppendId, CHECKPOINT_STATE_BYTES_MAX, ConfirmedSlots, Log};
-use loggos_paxos::{AcceptedSlot, FetchTimer, Message, SnapshotMessage};
-use loggos_state::StateMachine;
+use loggos_base::{Batch, Founding, Instant, NodeId, Slot, SlotLayout};
+use loggos_log::{AppendId, CHECKPOINT_STATE_BYTES_MAX, Log};
+use loggos_paxos::{AcceptedSlot, Message, SnapshotMessage};
 use tracing::{info, warn};
 
 use super::backfill::Backfill;
+use super::complete_state::CompleteState;
 use super::gaps::Gaps;
-use super::layout_fetch::LayoutFetch;
-use super::layout_table::{LayoutTable, TABLE_BYTES_MAX};
 use crate::node::apply::applier::Applier;
 use crate::node::limits::SnapshotCounters;
 use crate::node::peers::links::Peers;
@@ -41,8 +37,6 @@ use crate::node::peers::links::Peers;
 const CHUNK_PAUSE: Duration = Duration::from_millis(1);
 /// An outgoing snapshot is dropped once no peer has requested a chunk for this long.
 const STATE_KEPT: Duration = Duration::from_secs(10);
-/// After this many unanswered requests in a row, a received state is abandoned for a newer one.
-const QUESTIONS_MAX: u32 = 16;
 
 /// The state being sent, shared by all peers that request a snapshot.
 #[derive(Debug)]
@@ -82,136 +76,13 @@ pub(crate) struct OwnState<'a> {
     pub applier: &'a Applier,
     /// The slots that are accepted but not applied. Empty unless [`Snapshots::has_state`].
     pub accepted: &'a [AcceptedSlot],
+    /// The other survivors, until this node has applied the end of a `loggos recover`.
+    pub survivors: Option<&'a [NodeId]>,
     pub is_founded: bool,
     /// The first slot to fetch from peers if it is missing locally.
     pub fetch_from: Slot,
     /// The largest layout table with which a checkpoint still fits on the disk, if known.
     pub table_bytes_max: Option<usize>,
-}
-
-/// A state that was received and verified.
-#[derive(Debug)]
-pub(crate) struct CompleteState {
-    pub slot: Slot,
-    pub machine: StateMachine,
-    /// The record positions of the slots that this node will skip by installing the state.
-    pub layouts: LayoutTable,
-    /// Tracks which rows of `layouts` have yet to arrive.
-    fetch: LayoutFetch,
-    /// The unapplied slots for which the log is known to hold the chosen value.
-    pub confirmed: ConfirmedSlots,
-    /// The checksum and layout of the chosen value, as reported by peers, for slots that the log
-    /// holds.
-    known: BTreeMap<Slot, (Checksum, Rc<SlotLayout>)>,
-    /// The slots whose chosen values have been requested.
-    requested: BTreeSet<Slot>,
-    asked: Option<NodeId>,
-    ask_at: Instant,
-    questions: u32,
-    timer: FetchTimer,
-}
-
-impl CompleteState {
-    /// Requests the information needed to install the state: the layouts, and which accepted slots
-    /// hold the chosen value. Returns whether all of it has arrived.
-    fn prepare(
-        &mut self,
-        now: Instant,
-        source: Option<NodeId>,
-        accepted: &[AcceptedSlot],
-        answer_timeout: Duration,
-        peers: &mut Peers,
-    ) -> bool {
-        let question = if let Some((first, last)) = self.fetch.awaited() {
-            SnapshotMessage::FetchLayouts { first, last }
-        } else if let Some(slot) = self.confirm(accepted) {
-            self.requested.insert(slot);
-            SnapshotMessage::FetchCovered { first: slot, last: slot }
-        } else {
-            self.asked = None;
-            return true;
-        };
-        if self.ask_at <= now {
-            let known = self.known_to_answer(source).filter(|peer| peers.is_connected(*peer));
-            self.asked = known.or_else(|| peers.connected_after(self.asked));
-            if self.questions == 0 {
-                self.timer.begin_wait(now);
-            } else {
-                self.timer.note_timeout(now);
-            }
-            self.questions += 1;
-            self.ask_at = self.timer.deadline(now, answer_timeout);
-            if let Some(peer) = self.asked {
-                peers.push(peer, &Message::Snapshot(question));
-            }
-        }
-        false
-    }
-
-    /// The peer that is known to respond: initially the snapshot's `source`, and later the peer
-    /// that answered the last request. Preferring it avoids a timeout for each slot.
-    fn known_to_answer(&self, source: Option<NodeId>) -> Option<NodeId> {
-        self.asked.map_or(source, |asked| (self.questions == 0).then_some(asked))
-    }
-
-    /// Determines which `accepted` slots covered by the state hold the chosen value. These copies
-    /// may be part of an accept quorum. If they were dropped before being fetched again, losing one
-    /// disk could lose an acknowledged record. Returns the first slot that is still undetermined.
-    fn confirm(&mut self, accepted: &[AcceptedSlot]) -> Option<Slot> {
-        self.confirmed.clear();
-        let covered = self.machine.first_needed_slot()..=self.slot;
-        for held in accepted.iter().filter(|held| covered.contains(&held.slot)) {
-            let chosen = self.layouts.get(held.slot);
-            let layout = match (chosen, self.known.get(&held.slot)) {
-                (Some(chosen), _) if held.ballot >= chosen.ballot => &chosen.layout,
-                (_, Some((checksum, layout))) if *checksum == held.checksum => layout,
-                (_, Some(_)) => continue,
-                (_, None) => return Some(held.slot),
-            };
-            self.confirmed.insert(held.slot, layout.clone());
-        }
-        None
-    }
-
-    /// Records the chosen value of a slot. A duplicate answers no request, so it only extends the
-    /// wait for the reply that is queued behind it.
-    fn on_slot(
-        &mut self,
-        (now, timeout): (Instant, Duration),
-        slot: Slot,
-        chosen: (Checksum, Rc<SlotLayout>),
-    ) {
-        if !self.requested.contains(&slot) {
-            // The value is for the backfill of an earlier snapshot.
-            return;
-        }
-        if self.questions > 0 {
-            self.timer.note_value(now, timeout);
-        }
-        if self.known.insert(slot, chosen).is_none() {
-            (self.ask_at, self.questions) = (now, 0);
-        } else if self.questions > 0 {
-            self.ask_at = self.timer.deadline(now, timeout);
-        }
-    }
-
-    /// Handles a peer's layouts for the slots from `first` to `last`. If more were requested, waits
-    /// up to `timeout` for them.
-    fn on_layouts(
-        &mut self,
-        (now, timeout): (Instant, Duration),
-        (first, last): (Slot, Slot),
-        layouts: &[u8],
-    ) {
-        if !self.fetch.awaits(first) || last < first {
-            return;
-        }
-        if let Err(why) = self.layouts.add_rows(layouts) {
-            return warn!(%first, %last, why, "dropping layouts");
-        }
-        let is_answered = self.fetch.on_rows(last, &mut self.layouts);
-        (self.ask_at, self.questions) = (if is_answered { now } else { now + timeout }, 0);
-    }
 }
 
 /// A node's outgoing and incoming snapshot transfers.
@@ -383,12 +254,8 @@ impl Snapshots {
     /// Handles a peer's reply that it does not have the requested slots.
     pub(crate) fn on_refused(&mut self, now: Instant, from: NodeId) {
         self.backfill.on_refused(now, from);
-        // All peers may have deleted the slot since the snapshot was taken. Move on quickly, so
-        // that finding this out takes one timeout in total instead of one per request.
-        if let Stage::Received { state, .. } = &mut self.stage
-            && state.asked == Some(from)
-        {
-            state.ask_at = state.ask_at.min(now + self.answer_timeout / QUESTIONS_MAX);
+        if let Stage::Received { state, .. } = &mut self.stage {
+            state.on_refused((now, self.answer_timeout), from);
         }
     }
 
@@ -421,21 +288,7 @@ impl Snapshots {
         let bytes = std::mem::take(&mut received.bytes);
         self.stage = match Applier::decode(slot, &bytes) {
             Ok(machine) => {
-                // Fetch layouts only for unapplied slots that still hold retained records.
-                let lowest = machine.first_needed_slot().max(applied.next());
-                let state = CompleteState {
-                    slot,
-                    fetch: LayoutFetch::new(lowest, slot, TABLE_BYTES_MAX),
-                    machine,
-                    layouts: LayoutTable::default(),
-                    confirmed: ConfirmedSlots::new(),
-                    known: BTreeMap::new(),
-                    requested: BTreeSet::new(),
-                    asked: None,
-                    ask_at: now,
-                    questions: 0,
-                    timer: FetchTimer::default(),
-                };
+                let state = CompleteState::new(now, slot, machine, applied);
                 Stage::Received { state: Box::new(state), bytes }
             }
             Err(error) => {
@@ -491,7 +344,10 @@ impl Snapshots {
             peers.push(source, &Message::Snapshot(SnapshotMessage::Fetch { slot, offset }));
         }
         let Stage::Received { state, .. } = &mut self.stage else { return };
-        if state.slot <= applied || state.questions > QUESTIONS_MAX {
+        if let Some(survivors) = own.survivors {
+            state.skip_if_refused_by(now, survivors);
+        }
+        if state.slot <= applied || state.is_unanswered() {
             self.counters.outdated += u64::from(state.slot <= applied);
             self.counters.given_up += u64::from(state.slot > applied);
             self.stage = Stage::Idle;
@@ -559,17 +415,19 @@ impl Snapshots {
         self.counters.confirmed += if is_newer { state.confirmed.len() as u64 } else { 0 };
         self.counters.outdated += u64::from(!is_newer);
         _ = self.sent.take_if(|sent| is_newer && sent.bytes.is_none());
-        if is_newer {
-            self.backfill.forget_gaps();
-        }
         is_newer.then_some(state)
+    }
+
+    /// Replaces the gaps with those of a newly installed state.
+    pub(crate) fn set_gaps(&mut self, gaps: Option<Gaps>) {
+        self.backfill.set_gaps(gaps);
     }
 
     /// When [`Snapshots::advance`] must next run, even if no event arrives.
     pub(crate) fn next_deadline(&self) -> Option<Instant> {
         let ask_at = match &self.stage {
             Stage::Receiving { ask_at, .. } if self.has_source => Some(*ask_at),
-            Stage::Received { state, .. } if state.asked.is_some() => Some(state.ask_at),
+            Stage::Received { state, .. } => state.next_deadline(),
             _ => None,
         };
         let until = self.sent.as_ref().map(|sent| sent.until);
@@ -580,88 +438,9 @@ impl Snapshots {
 
 #[cfg(test)]
 mod tests {
-    use loggos_base::Ballot;
+    use loggos_state::StateMachine;
 
     use super::*;
-    use crate::node::catch_up::layout_table::{ChosenSlot, put_row};
-
-    fn ballot(round: u64) -> Ballot {
-        Ballot { round, node: NodeId(1) }
-    }
-
-    /// A received snapshot of slot 4, without any layouts yet.
-    fn complete() -> CompleteState {
-        CompleteState {
-            slot: Slot(4),
-            machine: StateMachine::new(),
-            layouts: LayoutTable::default(),
-            fetch: LayoutFetch::new(Slot(1), Slot(4), TABLE_BYTES_MAX),
-            confirmed: ConfirmedSlots::new(),
-            known: BTreeMap::new(),
-            requested: BTreeSet::new(),
-            asked: None,
-            ask_at: Instant(0),
-            questions: 0,
-            timer: FetchTimer::default(),
-        }
-    }
-
-    /// A locally accepted value counts as chosen only if its ballot proves that, or a peer sends
-    /// the same value. Until then, the snapshot is not installed.
-    #[test]
-    fn accepted_copies_are_confirmed_or_asked_for() {
-        let mut rows = Vec::new();
-        for (slot, round) in [(1, 2), (2, 5), (3, 5)] {
-            let chosen = ChosenSlot { ballot: ballot(round), layout: Rc::default() };
-            put_row(Slot(slot), &chosen, &mut rows);
-        }
-        let mut state = complete();
-        state.on_layouts((Instant(0), Duration::ZERO), (Slot(2), Slot(4)), &rows);
-        assert!(state.fetch.awaits(Slot(1)), "an answer to another question");
-        state.on_layouts((Instant(0), Duration::ZERO), (Slot(1), Slot(4)), &rows);
-        assert_eq!(state.fetch.awaited(), None);
-        let accepted = [1, 2, 3, 4, 9].map(|slot| AcceptedSlot {
-            slot: Slot(slot),
-            ballot: ballot(3),
-            checksum: Checksum(slot as u32),
-        });
-        assert_eq!(state.confirm(&accepted), Some(Slot(2)), "accepted below the chosen ballot");
-        state.known.insert(Slot(2), (Checksum(2), Rc::default()));
-        state.known.insert(Slot(3), (Checksum(77), Rc::default()));
-        assert_eq!(state.confirm(&accepted), Some(Slot(4)), "nobody has said where it is");
-        state.known.insert(Slot(4), (Checksum(4), Rc::default()));
-        assert_eq!(state.confirm(&accepted), None);
-        let confirmed: Vec<u64> = state.confirmed.keys().map(|slot| slot.0).collect();
-        assert_eq!(confirmed, [1, 2, 4], "slot 3 has another value, and slot 9 is not covered");
-    }
-
-    /// If only two of six peers have the slots, sending each request to the next peer would cost
-    /// several timeouts per slot.
-    #[test]
-    fn peer_that_answers_is_asked_again() {
-        let (mut state, source) = (complete(), Some(NodeId(2)));
-        assert_eq!(state.known_to_answer(source), source);
-        (state.asked, state.questions) = (Some(NodeId(3)), 1);
-        assert_eq!(state.known_to_answer(source), None, "it has not answered");
-        state.on_layouts((Instant(0), Duration::ZERO), (Slot(1), Slot(4)), &[]);
-        assert_eq!(state.known_to_answer(source), Some(NodeId(3)));
-    }
-
-    #[test]
-    fn only_duplicates_of_requested_values_extend_the_wait() {
-        let (mut state, timeout) = (complete(), Duration::from_secs(1));
-        let (now, chosen) = (Instant(7), (Checksum(2), Rc::default()));
-        state.requested.insert(Slot(2));
-        state.on_slot((now, timeout), Slot(2), chosen.clone());
-        assert_eq!(state.ask_at, now, "the next request is due");
-        state.questions = 1;
-        for _ in 0..2 {
-            state.on_slot((now, timeout), Slot(1), chosen.clone());
-        }
-        assert_eq!((state.ask_at, state.questions), (now, 1));
-        state.on_slot((now, timeout), Slot(2), chosen);
-        assert_eq!((state.ask_at, state.questions), (now + timeout, 1));
-    }
 
     /// The node may catch up from a peer while it writes a snapshot, which makes the snapshot
     /// stale.
@@ -671,7 +450,8 @@ mod tests {
         for (applied, leads, is_installed) in
             [(3, false, true), (4, false, false), (9, false, false), (3, true, false)]
         {
-            snapshots.stage = Stage::Writing(Box::new(complete()));
+            let state = CompleteState::new(Instant(0), Slot(4), StateMachine::new(), Slot::NONE);
+            snapshots.stage = Stage::Writing(Box::new(state));
             let state = snapshots.on_durable(Slot(4), Slot(applied), leads);
             assert_eq!(state.is_some(), is_installed, "applied {applied}, leads: {leads}");
         }
@@ -682,12 +462,6 @@ mod tests {
     #[test]
     fn mutants_are_caught() {
         use loggos_mutants::{Mutant, is_caught};
-        let tests: [(Mutant, fn()); 2] = [
-            (Mutant::AnyCopyConfirmed, accepted_copies_are_confirmed_or_asked_for),
-            (Mutant::OldSnapshotInstalled, state_that_is_not_newer_is_dropped),
-        ];
-        for (mutant, test) in tests {
-            assert!(is_caught(mutant, test), "{mutant:?}");
-        }
+        assert!(is_caught(Mutant::OldSnapshotInstalled, state_that_is_not_newer_is_dropped));
     }
 }
