@@ -73,6 +73,7 @@ impl Consumers {
                 config: Config::decode(&member.profile).unwrap_or_default(),
                 target: holdings.assigned().cloned().collect(),
                 stalled_since: holdings.has_revoked().then_some(now),
+                has_new_grant: true,
                 holdings,
                 ..Consumer::default()
             };

@@ -33,7 +33,7 @@ pub(super) struct Consumer {
     pub is_settled: bool,
     /// Whether the member has confirmed to this coordinator that it knows its partitions.
     pub is_informed: bool,
-    /// Whether the last reply may have told the member to start on further partitions.
+    /// Whether the member may have been given further partitions since its last report.
     pub has_new_grant: bool,
     /// Since when the member has been holding revoked partitions without releasing any, or has been
     /// missing its replies.
@@ -61,8 +61,8 @@ impl Consumer {
         }
         // The first report after a grant may omit partitions that librdkafka is about to start on.
         // Revoking them now would release them at once, and give them two owners.
-        let may_be_starting = std::mem::take(&mut self.has_new_grant)
-            && owned.is_some()
+        let may_be_starting = owned.is_some()
+            && std::mem::take(&mut self.has_new_grant)
             && holdings.unreported().any(|partition| !target.contains(partition));
         if self.is_settled || may_be_starting {
             self.stalled_since = None;
@@ -81,8 +81,8 @@ impl Consumer {
             }
         }
 
-        self.has_new_grant = !granted.is_empty();
-        let takes_epoch = !released.is_empty() || self.has_new_grant;
+        self.has_new_grant |= !granted.is_empty();
+        let takes_epoch = !released.is_empty() || !granted.is_empty();
         if takes_epoch {
             holdings.advance(last_epoch);
             holdings.grant(granted);

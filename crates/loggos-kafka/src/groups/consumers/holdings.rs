@@ -49,9 +49,9 @@ impl Holdings {
         self.grants.iter().filter(|(_, grant)| !grant.is_revoked).map(|(partition, _)| partition)
     }
 
-    /// The partitions that the member's last report has omitted.
+    /// The assigned partitions that the member's last report has omitted.
     pub(super) fn unreported(&self) -> impl Iterator<Item = &Partition> {
-        self.grants.iter().filter(|(_, grant)| !grant.is_reported).map(|(partition, _)| partition)
+        self.assigned().filter(|partition| !self.grants[partition].is_reported)
     }
 
     pub(super) fn has_revoked(&self) -> bool {

@@ -143,6 +143,34 @@ fn a_report_that_crosses_a_grant_releases_nothing() {
 }
 
 #[test]
+fn a_grant_stays_new_across_a_plain_heartbeat_and_a_failover() {
+    for fails_over in [false, true] {
+        let (group, mut first, mut second) =
+            (&mut Fixture::load(&[]), Client::new("a", None), Client::new("b", None));
+        assert_eq!(first.beat(group), 4);
+        first.send(group, false).unwrap();
+        assert_eq!(second.beat(group), 0);
+        if fails_over {
+            *group = Fixture::load(&group.log);
+        }
+        Client { owned: Vec::new(), ..first.clone() }.send(group, true).unwrap();
+        assert_eq!(second.beat(group), 0, "with a failover: {fails_over}");
+        assert_eq!((first.beat(group), first.beat(group), second.beat(group)), (2, 2, 2));
+    }
+}
+
+/// The member will not report again, so ignoring this report would stall the rebalance.
+#[test]
+fn a_first_report_releases_what_was_revoked_before_it() {
+    let (group, mut first, mut second) =
+        (&mut Fixture::load(&[]), Client::new("a", None), Client::new("b", None));
+    assert_eq!((first.beat(group), second.beat(group)), (4, 0));
+    assert_eq!(first.send(group, false).unwrap().partitions.unwrap().len(), 2);
+    Client { owned: vec![0, 1], ..first }.send(group, true).unwrap();
+    assert_eq!(second.beat(group), 2);
+}
+
+#[test]
 fn settled_members_write_nothing_and_keep_their_partitions_across_a_failover() {
     let (group, first, second) = &mut pair(None);
     let group = &mut Fixture::load(&group.log);
