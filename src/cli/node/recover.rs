@@ -37,9 +37,8 @@ use crate::cli::output::{Output, write_rows};
 const WARNING: &str = "ACKNOWLEDGED RECORDS MAY BE LOST. Each log keeps the records below the \
     highest tail listed above, and later ones up to the first slot that no survivor holds. \
     Positions after those may be assigned a second time, and fencing tokens and trims may be \
-    rolled back. A transaction whose commit no survivor holds is aborted, even below those tails. \
-    Never start an abandoned member again. Revoked access tokens may work again: check \
-    `loggos token list`.";
+    rolled back. Transactions may be aborted or torn, even below those tails. Never start an \
+    abandoned member again. Revoked access tokens may work again: check `loggos token list`.";
 
 const GAPS_ADVICE: &str = "SOME RECORDS ARE MISSING, because the survivors had not yet fetched \
     them or had already freed them. Once the survivors run, `loggos status` lists those that they \
@@ -113,10 +112,16 @@ fn lost_ranges<'a>(logs: &[&'a LogPositions]) -> Vec<LostRange<'a>> {
     lost.collect()
 }
 
-/// Explains what the survivors' gaps mean. `logs` must not include those of witnesses.
-fn advise_on_gaps(logs: &[&LogPositions], lost: &[LostRange<'_>], has_several_survivors: bool) {
+/// Explains what the survivors' gaps mean. Those of a witness are expected, but they still put the
+/// originals of a learner at risk.
+fn advise_on_gaps(
+    logs: &[&LogPositions],
+    lost: &[LostRange<'_>],
+    loss_advice: &str,
+    has_several_survivors: bool,
+) {
     if !lost.is_empty() {
-        note!("{GAPS_ADVICE}");
+        note!("{loss_advice}");
     }
     let has_gaps = !lost.is_empty() || logs.iter().any(|log| !log.missing.is_empty());
     if has_several_survivors && has_gaps {
@@ -332,12 +337,8 @@ fn report(
     }
     output.flush()?;
     note!("{WARNING}");
-    if here.iter().all(|of| of.is_witness) {
-        note!("{WITNESS_NOTE}");
-    } else {
-        let full = here.iter().filter(|of| !of.is_witness).flat_map(|of| &of.logs);
-        advise_on_gaps(&Vec::from_iter(full), &lost, decision.survivors.len() > 1);
-    }
+    let loss_advice = if here.iter().all(|of| of.is_witness) { WITNESS_NOTE } else { GAPS_ADVICE };
+    advise_on_gaps(&logs, &lost, loss_advice, decision.survivors.len() > 1);
     if args.dry_run {
         note!("No member was abandoned: this was a dry run.");
     } else if here.len() < decision.survivors.len() {

@@ -197,6 +197,14 @@ fn learner_goes_on_beside_a_witness_that_has_dropped_the_slots_it_missed() {
     [0, 1, witness].into_iter().for_each(|index| cluster.kill_node(index));
 
     let flags = "--abandon-members 1,2 --survivors 3,4";
+    for (nodes, expected) in [(&[witness][..], "A witness keeps"), (&[witness, learner], "MISSING")]
+    {
+        let data =
+            nodes.iter().flat_map(|at| ["--data", cluster.nodes[*at].data.to_str().unwrap()]);
+        let args = ["recover", "--dry-run"].into_iter().chain(data).chain(flags.split(' '));
+        let said = String::from_utf8(run(&Vec::from_iter(args)).stderr).unwrap();
+        assert!(said.contains(expected) && said.contains("COPY THE SURVIVORS'"), "{said}");
+    }
     let report = recover(&cluster, witness, flags).unwrap();
     let id = report["cluster_id"].as_str().unwrap();
     let report = recover(&cluster, learner, &format!("{flags} --cluster-id {id}")).unwrap();

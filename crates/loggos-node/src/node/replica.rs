@@ -476,7 +476,7 @@ impl Node {
         info!(%slot, %applied, "a snapshot is installed");
         self.log.skip_through(slot, &state.confirmed);
         self.applier.install(state.machine, state.layouts);
-        // Finding the gaps blocks, so it is done only if no peer may have the records.
+        // Finding the gaps blocks, so only the survivors of a recovery do it.
         let may_be_lost = self.other_survivors().is_some() || self.snapshots.backfill().has_gaps();
         let machine = self.applier.machine();
         let gaps = may_be_lost.then(|| Gaps::find_if_any(io, &mut self.log, machine));

@@ -14,7 +14,7 @@ use serde_json::json;
 
 use super::inventory::Inventory;
 use super::plan::{self, GroupPlan, Plan};
-use super::{LogPositions, WARNING, advise_on_gaps, lost_ranges, positions_text};
+use super::{GAPS_ADVICE, LogPositions, WARNING, advise_on_gaps, lost_ranges, positions_text};
 use crate::cli::args::RecoverArgs;
 use crate::cli::error::CliError;
 use crate::cli::node::serve::identity_error;
@@ -243,6 +243,6 @@ fn report(
             plan.map.groups.len() - 1
         );
     }
-    advise_on_gaps(&logs, &lost, logs.iter().any(|log| log.node != logs[0].node));
+    advise_on_gaps(&logs, &lost, GAPS_ADVICE, logs.iter().any(|log| log.node != logs[0].node));
     Ok(())
 }
