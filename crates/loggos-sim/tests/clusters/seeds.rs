@@ -454,7 +454,7 @@ fn follower_on_a_slow_link_catches_up() {
 #[test]
 fn index_is_rebuilt_although_uploads_differ_in_their_gaps() {
     let limits = Limits { focus: Some(Focus::Transactions), ..Limits::default() };
-    let report = clean(run(91_003_120, &limits));
+    let report = clean(run(91_003_162, &limits));
     assert!(report.coverage.get(Fault::StoreLosesIndex) > 0);
 }
 
