@@ -93,6 +93,12 @@ class Hosts(unittest.TestCase):
             self.assertLess(run["appends"]["bytes_per_s"], LINK_BYTES_PER_S)
         self.assertEqual(self.page.read_text().count("within a p99 of 100.0 ms"), 3)
 
+    def test_two_load_hosts_go_on_to_higher_rates_after_a_search_that_ends_early(self):
+        self.finish(self.start("--hosts a --sizes 1 --load-hosts f,g --duration 1 --ramp-p99-ms 0.01"), 0)
+        closed, *_, last = self.runs()
+        self.assertAlmostEqual(last["workload"]["rate_per_s"], 0.9 * closed["appends"]["records_per_s"], delta=1)
+        self.assertEqual(len(last["agents"]), 2)
+
     def test_a_lost_host_costs_its_own_runs_and_those_are_resumed(self):
         flags = "--hosts closed,a,b --sizes 1,2 --load-hosts f --rate 1k --duration 2 --repeat 2"
         bench = self.start(flags)

@@ -196,6 +196,8 @@ impl Deployment<'_> {
             let agents =
                 Vec::from_iter(self.loaders.iter().map(|host| host.at(self.setup.port + 1)));
             for (host, address) in self.loaders.iter().zip(&agents) {
+                // An earlier load on this cluster has left its agent running.
+                host.session.kill(Job::Agent)?;
                 self.loaders[0].check_vacant(host, self.setup.port + 1)?;
                 host.session.start(Job::Agent, &["bench", "agent", "--listen", address])?;
             }
