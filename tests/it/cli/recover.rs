@@ -186,7 +186,7 @@ fn learner_goes_on_beside_a_witness_that_has_dropped_the_slots_it_missed() {
         append(&cluster, position..position + 1);
         cluster.wait_until_durable();
     }
-    // Its disk does not show yet that the last slots are chosen.
+    // The learner's disk does not yet show that its last slots are chosen.
     cluster.kill_node(learner);
     append(&cluster, 4..5);
     let missed = cluster.client().status().unwrap().chosen;

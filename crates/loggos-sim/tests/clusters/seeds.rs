@@ -450,7 +450,8 @@ fn follower_on_a_slow_link_catches_up() {
     clean(run(86_419_036, &Limits::default()));
 }
 
-/// A lost index was never rebuilt, because a failed upload had another timestamp for a gap.
+/// A lost index was never rebuilt, because a failed upload had another timestamp for a gap. This
+/// seed only loses an index; the tier's `rebuild::conflicts` tests the comparison of gaps.
 #[test]
 fn index_is_rebuilt_although_uploads_differ_in_their_gaps() {
     let limits = Limits { focus: Some(Focus::Transactions), ..Limits::default() };
