@@ -10,10 +10,10 @@ use std::time::{Duration, Instant};
 use loggos_base::GroupId;
 use loggos_client::blocking::Client;
 use loggos_client::{GroupStatus, NodeStatus};
-use loggos_node::wire::status::{LostRecords, MemberRole};
+use loggos_node::wire::status::LostRecords;
 
 use super::compaction;
-use super::targets::{connect, find_log};
+use super::targets::{connect, find_log, is_witness};
 use crate::cli::args::AbandonArgs;
 use crate::cli::error::CliError;
 use crate::cli::output::Output;
@@ -25,17 +25,13 @@ const ASK_INTERVAL: Duration = Duration::from_millis(100);
 pub(crate) fn lost_records(group: &GroupStatus) -> Vec<&LostRecords> {
     let lacks = |status: &NodeStatus, slot: u64| {
         let awaits_snapshot = status.snapshot.is_some();
+        // A witness drops slots that are still needed, and does not report them as lost.
         let has_dropped = is_witness(status) && slot <= status.trimmed;
         awaits_snapshot || has_dropped || status.damage.lost.iter().any(|lost| lost.slot == slot)
     };
     let answers = || group.nodes.iter().filter_map(|node| node.status.as_ref());
     let of_leader = leader(group).into_iter().flat_map(|status| &status.damage.lost);
     of_leader.filter(|lost| answers().all(|status| lacks(status, lost.slot))).collect()
-}
-
-/// A witness drops slots that are still needed, and does not report them as lost.
-fn is_witness(status: &NodeStatus) -> bool {
-    status.members.iter().any(|of| of.id == status.node && of.role == MemberRole::Witness)
 }
 
 /// Describes the lost records in one human-readable line.

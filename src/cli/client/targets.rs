@@ -34,19 +34,24 @@ pub(crate) fn connect_to_blank(args: &TargetArgs) -> Result<Client, CliError> {
     connect_with(args, |options| ClientOptions { allow_blank: true, stall_timeout, ..options })
 }
 
+/// Whether the node that has sent `status` is a witness.
+pub(super) fn is_witness(status: &NodeStatus) -> bool {
+    status.members.iter().any(|own| own.id == status.node && own.role == MemberRole::Witness)
+}
+
 /// As [`connect`], but stays with the nodes that the flags name: their replicas are read. If
 /// only witnesses answer there, which keep no records, the client moves to another member.
 pub(crate) fn connect_pinned(args: &TargetArgs) -> Result<Client, CliError> {
     let client = connect_with(args, |options| ClientOptions { pin_to_targets: true, ..options })?;
-    let is_witness = |status: NodeStatus| {
-        status.members.iter().any(|own| own.id == status.node && own.role == MemberRole::Witness)
-    };
     let has_records = |target: &HostPort| {
-        client.status_of(&target.to_string()).is_ok_and(|status| !is_witness(status))
+        client.status_of(&target.to_string()).is_ok_and(|status| !is_witness(&status))
     };
     // A cluster with placement has no witnesses, and its group 0 may be down.
     let is_placed = client.block_on(async |client| client.known_map().is_some());
-    if !is_placed && client.status().is_ok_and(is_witness) && !args.target.iter().any(has_records) {
+    if !is_placed
+        && client.status().is_ok_and(|status| is_witness(&status))
+        && !args.target.iter().any(has_records)
+    {
         return connect(args);
     }
     Ok(client)
