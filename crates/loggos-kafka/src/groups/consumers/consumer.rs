@@ -60,22 +60,23 @@ impl Consumer {
             self.is_informed = holdings.is_acknowledged();
         }
         // The first report after a grant may omit partitions that librdkafka is about to start on.
-        // Revoking them now would release them at once, and give them two owners.
+        // Revoking them now would release them at once, and give them two owners. The report still
+        // releases what was revoked earlier, because the member may not send another.
         let may_be_starting = owned.is_some()
             && std::mem::take(&mut self.has_new_grant)
             && holdings.unreported().any(|partition| !target.contains(partition));
-        if self.is_settled || may_be_starting {
+        if self.is_settled {
             self.stalled_since = None;
             return false;
         }
-        let has_revoked = holdings.revoke_except(target);
+        let has_revoked = !may_be_starting && holdings.revoke_except(target);
         // A member never reports a partition whose topic was deleted before it could look it up.
         let released =
             holdings.release(|it| owned.is_some() || !pool.topics.contains_key(&it.topic_id));
         pool.take_back(&released);
         let is_revoking = holdings.has_revoked();
         let mut granted = Vec::new();
-        for partition in target.iter().filter(|_| !is_revoking) {
+        for partition in target.iter().filter(|_| !is_revoking && !may_be_starting) {
             if pool.taken.insert(partition.clone()) {
                 granted.push(partition.clone());
             }

@@ -170,6 +170,22 @@ fn a_first_report_releases_what_was_revoked_before_it() {
     assert_eq!(second.beat(group), 2);
 }
 
+/// The member may never report again, for example if the topic of its new grant has been deleted.
+#[test]
+fn a_protected_grant_does_not_delay_the_release_of_other_partitions() {
+    let (group, mut first) = (&mut Fixture::load(&[]), Client::new("a", None));
+    let mut others = ["b", "c", "d"].map(|id| Client::new(id, None));
+    assert_eq!((first.beat(group), others[0].beat(group)), (4, 0));
+    assert_eq!(first.send(group, false).unwrap().partitions.unwrap().len(), 2);
+    assert_eq!((others[1].beat(group), others[2].beat(group)), (0, 0));
+    Client { owned: vec![0], ..first }.send(group, true).unwrap();
+    for client in &mut others {
+        client.beat(group);
+    }
+    let moved = BTreeSet::from_iter(others.into_iter().flat_map(|client| client.owned));
+    assert_eq!(moved, BTreeSet::from([2, 3]), "the first member may be starting on partition 1");
+}
+
 #[test]
 fn settled_members_write_nothing_and_keep_their_partitions_across_a_failover() {
     let (group, first, second) = &mut pair(None);
