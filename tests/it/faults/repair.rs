@@ -6,7 +6,7 @@ use std::path::Path;
 
 use loggos_client::{LOST_HEADER, LogId};
 
-use crate::harness::segments::{append, check_records, flip, read_own};
+use crate::harness::segments::{append, check_records, flip, flip_record, read_own};
 use crate::harness::{Cluster, run, wait_for};
 
 const SEGMENT_BYTES: u64 = 4 << 20;
@@ -85,15 +85,12 @@ fn damage_that_a_start_meets_is_repaired() {
 fn record_that_nobody_has_is_abandoned() {
     let size = SEGMENT_BYTES.to_string();
     let mut cluster = Cluster::start_with(3, &["--segment-bytes", &size], &[]);
-    // Each member gets the records in order, and so has them at the same places.
-    for number in 0..20 {
-        append(&cluster, number..number + 1);
-        cluster.wait_until_equal();
-    }
+    append(&cluster, 0..20);
+    cluster.wait_until_equal();
     for node in &mut cluster.nodes {
         node.terminate();
         assert!(node.wait().success());
-        flip(&node.data, 2, ENTRY_BYTES + ENTRY_BYTES / 2);
+        flip_record(&node.data, 5);
     }
     (0..3).for_each(|index| cluster.start_node(index));
     let targets = cluster.targets();

@@ -44,6 +44,18 @@ pub(crate) fn flip(data: &Path, segment: u64, offset: u64) {
     flip_file(&segment_path(data, segment), offset);
 }
 
+/// Damages the record of position `number`, wherever it is stored. Its offset cannot be calculated,
+/// because a change of leader or a retry writes earlier records twice.
+pub(crate) fn flip_record(data: &Path, number: u64) {
+    let prefix = &record(number)[..64];
+    for segment in segment_numbers(data) {
+        let bytes = std::fs::read(segment_path(data, segment)).expect("it can be read");
+        for (start, _) in bytes.windows(prefix.len()).enumerate().filter(|(_, at)| *at == prefix) {
+            flip(data, segment, (start + RECORD_BYTES / 2) as u64);
+        }
+    }
+}
+
 pub(crate) fn flip_file(path: &Path, offset: u64) {
     let file = OpenOptions::new().read(true).write(true).open(path);
     let file = file.expect("the node was formatted");
