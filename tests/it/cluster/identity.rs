@@ -115,7 +115,10 @@ fn a_wiped_member_votes_nothing_away() {
         (cluster.nodes[2].status()?.tail == records as u64).then_some(())
     });
     append(&cluster, "more", 1);
-    let log = read_all(&cluster.nodes[2].address);
+    // If node 3 follows, it applies the record after the leader has acknowledged it.
+    let log = wait_for("the third has the new record", || {
+        Some(read_all(&cluster.nodes[2].address)).filter(|log| log.len() > records)
+    });
     assert_eq!(log.len(), records + 1);
     assert!((0..records).all(|index| log[index] == format!("kept-{index}").as_bytes()));
 }
