@@ -61,6 +61,12 @@ impl<C> ConnectionTable<C> {
         (*found == id).then_some(connection)
     }
 
+    /// Like [`ConnectionTable::get`], for callers that hold several connections at once.
+    pub(crate) fn peek(&self, id: ConnId) -> Option<&C> {
+        let (found, connection) = self.places.get(usize::from(index_of(id)))?.as_ref()?;
+        (*found == id).then_some(connection)
+    }
+
     pub(crate) fn remove(&mut self, id: ConnId) -> Option<C> {
         let place = self.places.get_mut(usize::from(index_of(id)))?;
         let (_, connection) = place.take_if(|(found, _)| *found == id)?;

@@ -14,6 +14,7 @@
 pub mod baseline;
 mod error;
 mod files;
+mod hangups;
 pub mod host;
 mod kernel_memory;
 mod ops;
@@ -408,10 +409,10 @@ impl Uring {
         if !self.deferred.is_empty() || duration.is_zero() {
             return None;
         }
-        match self.sockets.next_deadline() {
-            None => Some(duration),
-            Some(deadline) => Some(duration.min(deadline.since(read_clock()))),
-        }
+        let deadline = self.sockets.next_deadline();
+        #[cfg(test)]
+        let deadline = deadline.filter(|_| !self.faults.sleeps_through_deadlines);
+        Some(deadline.map_or(duration, |deadline| duration.min(deadline.since(self.now))))
     }
 
     /// Sends a few bytes through a socket pair, with the same code that serves connections.

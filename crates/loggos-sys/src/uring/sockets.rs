@@ -16,6 +16,7 @@ use loggos_base::{GroupId, Instant};
 use loggos_io::{CloseReason, ConnId, Event, LookupId, MIGRATION_BYTES_MAX, Net, SendPart};
 use rustix::net::{SocketFlags, SocketType};
 
+use super::hangups::{HangupCheck, wake_hung_up};
 use super::kernel_memory::{AcceptState, SendState, SocketAddress};
 use super::ops::{Op, OpId, UNTRACKED};
 use super::recv::{BUFFER_GROUP, RecvPool};
@@ -49,6 +50,8 @@ struct Conn {
     /// Kept between sends, so that sending allocates nothing.
     send_state: Option<Box<SendState>>,
     paused: bool,
+    /// Whether the connection is listed in [`Sockets::hangups`].
+    awaits_check: bool,
     /// Set while the connection waits for its receive to end, before it is sent to another thread.
     migrating: Option<Box<Migrating>>,
     /// The error of a failed send. It is reported as `Closed` after all received bytes.
@@ -77,6 +80,7 @@ pub(super) struct Sockets {
     listeners: Vec<Listener>,
     /// Connections whose receive found no buffer, oldest first.
     starved: VecDeque<ConnId>,
+    hangups: HangupCheck,
 }
 
 impl Sockets {
@@ -85,6 +89,7 @@ impl Sockets {
             conns: ConnectionTable::new(max),
             listeners: Vec::new(),
             starved: VecDeque::new(),
+            hangups: HangupCheck::default(),
         }
     }
 
@@ -103,9 +108,28 @@ impl Sockets {
         self.conns.ids()
     }
 
-    /// The earliest time at which a failed accept must be retried.
+    /// The earliest time at which a failed accept must be retried, or hang-ups are checked.
     pub(super) fn next_deadline(&self) -> Option<Instant> {
-        self.listeners.iter().filter_map(|listener| listener.retry_at).min()
+        let retries = self.listeners.iter().filter_map(|listener| listener.retry_at);
+        retries.chain(self.hangups.due_at()).min()
+    }
+
+    /// Schedules a check whether the connection's receive has missed its end.
+    fn check_later(&mut self, now: Instant, id: ConnId) {
+        if !std::mem::replace(&mut self.of_op(id).awaits_check, true) {
+            self.hangups.add(now, id);
+        }
+    }
+
+    #[cold]
+    fn check_hangups(&mut self, now: Instant) {
+        let mut ids = self.hangups.take();
+        ids.retain(|id| self.conns.peek(*id).is_some());
+        ids.iter().for_each(|id| self.of_op(*id).awaits_check = false);
+        let conns = ids.iter().filter_map(|id| self.conns.peek(*id));
+        if wake_hung_up(&Vec::from_iter(conns.map(|conn| &conn.fd))).is_err() {
+            ids.into_iter().for_each(|id| self.check_later(now, id));
+        }
     }
 
     /// Whether buffers are available for starved receives. If so, the loop must not sleep before
@@ -123,6 +147,7 @@ impl Sockets {
             sending: None,
             send_state: None,
             paused: false,
+            awaits_check: false,
             migrating: None,
             failed: None,
             over: false,
@@ -191,7 +216,11 @@ impl Uring {
     }
 
     /// Re-arms accepts whose retry delay has passed, and receives that had run out of buffers.
+    /// Wakes the receives that have missed the end of their connection.
     pub(super) fn rearm(&mut self) {
+        if self.sockets.hangups.due_at().is_some_and(|at| at <= self.now) {
+            self.sockets.check_hangups(self.now);
+        }
         let clock = crate::shared::read_clock;
         for index in 0..self.sockets.listeners.len() {
             if self.sockets.listeners[index].retry_at.is_some_and(|at| at <= clock()) {
@@ -361,7 +390,7 @@ impl Uring {
             if state.paused && !over && state.receiving == Receiving::Cancelling(id) {
                 self.cancel(id);
             }
-            return;
+            return self.sockets.check_later(self.now, conn);
         }
         state.receiving = Receiving::Idle;
         self.ops.remove(id);

@@ -8,6 +8,7 @@ mod conformance;
 mod disk;
 mod faults;
 mod flood;
+mod hangups;
 mod memory;
 mod migration;
 mod polling;

@@ -34,6 +34,8 @@ pub(in crate::uring) struct Faults {
     short: Vec<usize>,
     /// The number of upcoming cancels to drop, as if they had missed their operations.
     pub cancels_lost: u32,
+    /// Keeps the ring's own deadlines from ending a wait, since they would hide a lost wake-up.
+    pub sleeps_through_deadlines: bool,
     /// Results of operations that were held back from the kernel.
     pub completions: Vec<Completion>,
 }

@@ -49,6 +49,7 @@ fn flood() -> Duration {
         ..UringOptions::default()
     };
     let mut uring = ring_in(&dir, options);
+    uring.faults.sleeps_through_deadlines = true;
     let file = zeroed_file(&mut uring, "log", WRITES as usize * BLOCK_SIZE);
     let address = uring.listen(SocketAddr::from(([127, 0, 0, 1], 0))).unwrap();
     let clients: Vec<_> = (0..CONNECTIONS).map(|client| start_client(address, client)).collect();

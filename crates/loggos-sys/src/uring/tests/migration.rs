@@ -28,7 +28,9 @@ fn byte_at(client: usize, place: usize) -> u8 {
 }
 
 fn ring() -> Uring {
-    Uring::new(None, UringOptions::default()).expect("io_uring works here")
+    let mut uring = Uring::new(None, UringOptions::default()).expect("io_uring works here");
+    uring.faults.sleeps_through_deadlines = true;
+    uring
 }
 
 /// Spawns a thread that echoes the data of migrated connections, and exits on `Event::Woken`. It
