@@ -14,7 +14,7 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
 use crate::shared::socket_options::shutdown;
 
-/// The longest time for which a missed end goes unnoticed.
+/// How long after receiving bytes a connection is checked.
 const CHECK_DELAY: Duration = Duration::from_secs(1);
 
 /// The connections that have received bytes since the last check.

@@ -412,7 +412,7 @@ impl Uring {
         let deadline = self.sockets.next_deadline();
         #[cfg(test)]
         let deadline = deadline.filter(|_| !self.faults.sleeps_through_deadlines);
-        Some(deadline.map_or(duration, |deadline| duration.min(deadline.since(self.now))))
+        Some(deadline.map_or(duration, |deadline| duration.min(deadline.since(read_clock()))))
     }
 
     /// Sends a few bytes through a socket pair, with the same code that serves connections.
