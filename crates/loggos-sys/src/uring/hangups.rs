@@ -1,9 +1,9 @@
 //! Finds the connections whose end a multishot receive has missed.
 //!
-//! If a reset arrives while bytes are still queued, the kernel may deliver the bytes, find the socket
-//! empty, and wait for another wake-up, which never comes. A local shutdown can be missed in the
-//! same way. The last completion looks like any other, so every connection that has received bytes
-//! is polled a little later. One system call covers all of them, and idle connections cost nothing.
+//! If a reset arrives behind unread bytes, the kernel may deliver the bytes, find the socket empty,
+//! and wait for another wake-up, which never comes. A local shutdown can be missed in the same way.
+//! The last completion looks like any other, so every connection that has received bytes is polled
+//! a little later. One system call covers all of them, and idle connections cost nothing.
 
 use std::os::fd::OwnedFd;
 use std::time::Duration;
