@@ -572,20 +572,19 @@ impl Cluster {
         (0..self.nodes.len()).for_each(|index| self.start_node(index));
     }
 
-    /// Stops the only node with SIGTERM. A stop abandons its checkpoint if the disk is slow, so the
-    /// node is started and stopped again until it does not report that.
-    pub(crate) fn stop_without_abandoning_a_checkpoint(&mut self) {
-        wait_for("a stop finishes its checkpoint", || {
+    /// Stops the only node with SIGTERM, starts it again, and checks that it has begun from a
+    /// checkpoint. A stop abandons its checkpoint if the disk is slow, and is then repeated.
+    pub(crate) fn restart_from_a_checkpoint(&mut self) {
+        let log = wait_for("a stop finishes its checkpoint", || {
             let logged = self.nodes[0].log().len();
             self.nodes[0].terminate();
             assert_eq!(self.nodes[0].wait().code(), Some(0));
-            if !self.nodes[0].log()[logged..].contains("abandoning an unfinished checkpoint") {
-                return Some(());
-            }
             self.start_node(0);
             self.wait_for_leader();
-            None
+            let log = self.nodes[0].log().split_off(logged);
+            (!log.contains("abandoning an unfinished checkpoint")).then_some(log)
         });
+        assert!(log.contains("recovered the log") && !log.contains(" checkpoint=0 "), "{log}");
     }
 
     pub(crate) fn addresses(&self) -> Vec<String> {

@@ -175,9 +175,7 @@ fn large_ranges_come_whole_and_outlive_a_restart() {
     for number in 0..20_u8 {
         runtime.block_on(space.put(vec![b'k', number], vec![20 - number; 500_000])).unwrap();
     }
-    cluster.stop_without_abandoning_a_checkpoint();
-    assert!(cluster.nodes[0].log().contains("checkpoint number"));
-    cluster.start_node(0);
+    cluster.restart_from_a_checkpoint();
     let read = |range| {
         let found = runtime.block_on(space.range(range)).unwrap().value;
         let numbers = found.kvs.iter().map(|kv: &KeyValue| kv.key[1]);

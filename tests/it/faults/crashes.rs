@@ -190,15 +190,8 @@ fn a_node_that_is_asked_to_stop_leaves_little_to_replay() {
     for _ in 0..20 {
         client.append(&[&record, &record]).expect("it is appended");
     }
-    cluster.stop_without_abandoning_a_checkpoint();
-    let log = cluster.nodes[0].log();
-    assert!(log.contains("checkpoint number=1"), "{log}");
-    cluster.start_node(0);
-    cluster.wait_for_leader();
+    cluster.restart_from_a_checkpoint();
     assert_eq!(read_all(&cluster.nodes[0].address).len(), 40);
-    let log = cluster.nodes[0].log();
-    let recovered = log.lines().rfind(|line| line.contains("recovered the log"));
-    assert!(recovered.is_some_and(|line| !line.contains("checkpoint=0")), "{log}");
     // Nothing has come since: the next stop has nothing to do.
     cluster.nodes[0].terminate();
     assert_eq!(cluster.nodes[0].wait().code(), Some(0));
