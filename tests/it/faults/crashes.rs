@@ -191,6 +191,10 @@ fn a_node_that_is_asked_to_stop_leaves_little_to_replay() {
         client.append(&[&record, &record]).expect("it is appended");
     }
     cluster.restart_from_a_checkpoint();
+    // An abandoned checkpoint can still become durable, and is then never announced.
+    let log = cluster.nodes[0].log();
+    let was_abandoned = log.contains("abandoning an unfinished checkpoint");
+    assert!(log.contains("checkpoint number=1") || was_abandoned, "{log}");
     assert_eq!(read_all(&cluster.nodes[0].address).len(), 40);
     // Nothing has come since: the next stop has nothing to do.
     cluster.nodes[0].terminate();
