@@ -412,7 +412,11 @@ impl Server {
         if may_wait || Net::is_served(io, hello.group) {
             // A TLS session cannot move between threads, so the client must select its group with
             // ALPN. If it did, it connected just before the group was ready.
-            let text = format!("under TLS, name the group by ALPN: loggos/{}", hello.group);
+            let group = hello.group;
+            let text = format!(
+                "group {group} is still opening, or the TLS handshake did not name it by ALPN as \
+                 loggos/{group}"
+            );
             return (io.channel(conn) != Channel::Plain)
                 .then(|| refusal(RefuseReason::Starting, text));
         }
