@@ -15,7 +15,9 @@ use loggos_node::wire::status::{
 
 use super::warnings::{write_clocks, write_limits};
 use crate::cli::args::{StatusArgs, StatusCheck};
-use crate::cli::client::abandon::{command_for, describe, lost_records};
+use crate::cli::client::abandon::{
+    command_for, describe, holder_advice, lost_records, possible_holders,
+};
 use crate::cli::client::targets::connect_to_blank;
 use crate::cli::error::{CliError, Exit};
 use crate::cli::node::backend::POSIX_COST;
@@ -305,8 +307,12 @@ fn write_lost(group: &GroupStatus, text: &mut String) {
     if lost.is_empty() {
         return;
     }
-    text.push_str("\nno member that answers has these records:\n");
-    lost.iter().for_each(|lost| text.push_str(&format!("  {}\n", describe(lost))));
+    let lines = String::from_iter(lost.iter().map(|lost| format!("  {}\n", describe(lost))));
+    if let Some(node) = possible_holders(group).first() {
+        let advice = holder_advice(group, *node);
+        return text.push_str(&format!("\nthe leader lacks these records:\n{lines}{advice}\n"));
+    }
+    text.push_str(&format!("\nno member that answers has these records:\n{lines}"));
     let command = command_for(group, &lost);
     text.push_str(&format!(
         "Start any stopped members. Only if no copy is left, discard these records for good with: \

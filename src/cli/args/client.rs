@@ -386,7 +386,8 @@ pub(crate) struct AbandonArgs {
     /// The group that the slots belong to
     #[arg(long, value_name = "G", default_value_t = 0)]
     pub group: u16,
-    /// Proceed even though these members are unreachable. They may hold the only intact copy
+    /// Proceed even though these members are unreachable, or may have older copies of the records.
+    /// They may hold the only intact copy
     #[arg(long, value_name = "N,…", value_delimiter = ',',
           value_parser = item::<u16>)]
     pub without_nodes: Vec<u16>,

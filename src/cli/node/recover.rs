@@ -47,8 +47,9 @@ const GAPS_ADVICE: &str = "SOME RECORDS ARE MISSING, because the survivors had n
     `loggos restore --from-tier URL --check`.";
 
 const ORIGINALS_ADVICE: &str = "COPY THE SURVIVORS' DIRECTORIES BEFORE YOU START THEM. One lacks \
-    records that another one may have. A survivor that is behind may discard such records when it \
-    catches up. They can then be recovered from its copy.";
+    records that another one may have. A survivor that is behind restores such records by itself, \
+    but discards them if the cluster has since compacted them by key or erased aborted records \
+    among them. They can then be recovered from its copy.";
 
 const WITNESS_NOTE: &str = "A witness keeps only recent records, so it is expected to lack older \
     ones. Check the reports of the other survivors for them.";
@@ -60,7 +61,7 @@ struct LogPositions {
     node: u16,
     first: u64,
     tail: u64,
-    /// The records between `first` and `tail` that the survivor has not fetched or no longer has.
+    /// The records between `first` and `tail` of which the survivor has no usable copy.
     missing: Vec<PositionRange>,
 }
 
@@ -152,7 +153,7 @@ fn positions_of(
 ) -> Result<Vec<LogPositions>, CliError> {
     let gaps = node.find_gaps(io).map_err(CliError::failed)?;
     let mut missing: BTreeMap<LogId, Vec<PositionRange>> = BTreeMap::new();
-    for (log, gap) in gaps.kept(node.machine().logs()) {
+    for (log, gap) in gaps.lost(node.machine().logs()) {
         let gap = PositionRange { first: gap.start, last: gap.end - 1 };
         missing.entry(log).or_default().push(gap);
     }

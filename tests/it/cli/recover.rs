@@ -1,5 +1,7 @@
 //! A quorum is permanently lost, and `loggos recover` lets the survivors continue.
 
+mod older_copies;
+
 use std::time::Duration;
 
 use loggos_client::blocking::Client;

@@ -153,6 +153,10 @@ impl Repairs {
         self.lost.contains(&slot)
     }
 
+    pub(crate) fn lost(&self) -> &BTreeSet<Slot> {
+        &self.lost
+    }
+
     /// The highest slot that waits for a copy; 0 if none does.
     pub(crate) fn last_lost(&self) -> Slot {
         self.lost.last().copied().unwrap_or_default()

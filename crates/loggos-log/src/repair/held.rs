@@ -78,6 +78,11 @@ impl Log {
         }
     }
 
+    /// The slots whose entries are damaged, and have not been repaired.
+    pub fn damaged_slots(&self) -> impl Iterator<Item = Slot> {
+        self.repairer.repairs().lost().iter().copied()
+    }
+
     /// The damaged slots that no peer could supply, with their layouts.
     pub fn unavailable(&self) -> &BTreeMap<Slot, Rc<SlotLayout>> {
         self.repairer.repairs().unavailable()

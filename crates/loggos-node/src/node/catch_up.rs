@@ -6,4 +6,5 @@ pub(crate) mod gaps;
 mod layout_fetch;
 pub(crate) mod layout_table;
 pub(crate) mod log_reader;
+mod older_copies;
 pub(crate) mod snapshots;

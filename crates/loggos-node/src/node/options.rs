@@ -14,6 +14,7 @@ use loggos_state::{
     BATCH_HEADER_SIZE, LOGS_MAX, Relocation, STATE_HASH_INTERVAL, SessionLimits, command_size_max,
 };
 
+use super::catch_up::gaps::Restorable;
 use super::{NodeIdentity, NodeLimits};
 
 /// The default of [`NodeOptions::cache_bytes_max`].
@@ -234,10 +235,24 @@ impl NodeOptions {
     }
 
     /// This replica's priority for the leadership. It is 0 if the node cannot use the tier's store.
-    pub(super) fn priority(&self, lacks_store: bool, map: Option<&ClusterMap>) -> u8 {
-        if lacks_store {
-            0
-        } else if let Some(placement) = map.and_then(|map| map.group(self.group)) {
+    /// While no member has some records, the one that can restore them from older copies must lead.
+    pub(super) fn priority(
+        &self,
+        lacks_store: bool,
+        restorable: Option<Restorable>,
+        map: Option<&ClusterMap>,
+    ) -> u8 {
+        match restorable {
+            _ if lacks_store => 0,
+            Some(Restorable::Now) => u8::MAX,
+            Some(Restorable::AfterLost) => u8::MAX - 1,
+            Some(Restorable::Nothing) => self.usual_priority(map).min(u8::MAX - 2),
+            None => self.usual_priority(map),
+        }
+    }
+
+    fn usual_priority(&self, map: Option<&ClusterMap>) -> u8 {
+        if let Some(placement) = map.and_then(|map| map.group(self.group)) {
             u8::from(placement.leader == self.identity.own_node())
         } else if self.spreads_leaders {
             u8::from(self.identity.preferred_leader(self.group) == Some(self.identity.node))

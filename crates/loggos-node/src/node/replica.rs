@@ -461,6 +461,14 @@ impl Node {
         self.snapshots.advance(now, source, own, &mut self.log, &mut self.peers);
     }
 
+    /// Reviews the older copies of missing records, which decide this replica's priority.
+    fn review_gaps(&mut self, now: Instant) {
+        let spared_through = self.kept_slots().spared_from_restoring();
+        let logs = self.applier.machine().logs();
+        self.snapshots.backfill_mut().review(now, spared_through, logs, &self.log);
+        self.tune_core();
+    }
+
     /// The other survivors of a `loggos recover`, as long as abandoned nodes are still members.
     fn other_survivors(&self) -> Option<Vec<NodeId>> {
         let abandonment = &self.options.paxos.abandonment;

@@ -3,22 +3,22 @@
 //!
 //! A recovery may lose acknowledged records, which would trip the other checks. So the drill starts
 //! the survivor in isolation, and the run continues unaffected. It happens at a random moment, when
-//! a node first fetches old slots after a snapshot, when such a node first stores an upload's
-//! commit, and right after a node has given up a segment.
+//! a node has just installed a snapshot, when one first fetches old slots after a snapshot, when
+//! such a node first stores an upload's commit, and right after a node has given up a segment.
 //!
 //! Properties of the survivor:
 //!
 //! - It becomes the only member, and leads.
-//! - Its status names the records that were reported as missing before the recovery, except for
+//! - Its status names the records that were reported as lost before the recovery, except for
 //!   those with copies in slots that it had accepted but did not know to be chosen.
 //! - Once these are abandoned it holds every record, so members can be added again.
 //! - It needs no slot that it has removed, unless its disk has been full. After a snapshot, it may
 //!   have removed the originals of records whose copies it had yet to fetch.
 //! - If records are missing, it completes an upload that it had accepted, which may hold them.
-//! - The kept positions can be read. Exactly the missing records are marked as lost, and the others
-//!   that it had applied have their content and their timestamp. A record is missing if its newest
-//!   copy is. If the survivor has an older copy, reads may return that until its segment is
-//!   removed, unless compaction by key could have changed it.
+//! - A record is missing if its newest copy is. It is lost only if the disk has no older copy
+//!   either, or if a sweep could have changed that copy. The survivor restores the others.
+//! - The kept positions can be read. Exactly the lost records are marked, and the others that it
+//!   had applied have their content and their timestamp.
 //! - It ends the open transactions, and keeps the outcomes that it had applied.
 //! - It reads tiered records, and changes nothing in the old cluster's store. Its copy of the store
 //!   keeps deleted objects, as if the recovery took place within the grace period.
@@ -64,6 +64,8 @@ pub(crate) struct RecoveryDrill {
     removals_left: u32,
     /// By node, the last slot that its log had given up after its previous turn.
     removed: BTreeMap<usize, Slot>,
+    /// By node, the number of snapshots that it had installed after its previous turn.
+    installed: BTreeMap<usize, u64>,
 }
 
 impl RecoveryDrill {
@@ -78,6 +80,7 @@ impl RecoveryDrill {
             has_met_upload: false,
             removals_left: REMOVALS_MAX,
             removed: BTreeMap::new(),
+            installed: BTreeMap::new(),
         }
     }
 
@@ -96,8 +99,13 @@ impl RecoveryDrill {
         };
         let running = process.group(0).node();
         let is_drawn = self.drawn_at.is_some_and(|at| at <= now);
+        let snapshots = running.report().counters().snapshots;
+        // The node still has its segments from before the snapshot, which may hold older copies.
+        let has_installed = self.installed.insert(index, snapshots.installed).unwrap_or(0)
+            < snapshots.installed
+            && running.kept_slots().missing_slots() > 0;
         let has_gaps = !self.has_met_gaps
-            && running.report().counters().snapshots.backfilled > 0
+            && snapshots.backfilled > 0
             && running.kept_slots().missing_slots() > 0;
         let has_upload = !self.has_met_upload
             && tier_version(running).is_some()
@@ -107,7 +115,7 @@ impl RecoveryDrill {
         let removed = running.kept_slots().removed_through();
         let has_removed = self.removals_left > 0
             && self.removed.insert(index, removed).is_some_and(|before| before < removed);
-        let is_due = is_drawn || has_gaps || has_upload || has_removed;
+        let is_due = is_drawn || has_installed || has_gaps || has_upload || has_removed;
         if !is_due || node.disk_health().is_damaged() || has_newer_leader(cluster) {
             return Ok(());
         }
@@ -123,6 +131,7 @@ impl RecoveryDrill {
         survivor.lone.connect_tier(&cluster.plan().tier);
         survivor.lone.bucket = cluster.store().archive().clone();
         let had_gaps = !survivor.missing().is_empty();
+        let had_older_copies = survivor.missing() != survivor.lost();
         survivor.check(&cluster.checkers()[0]).map_err(violation)?;
         if survivor.lone.bucket != *cluster.store().archive() {
             return Err(violation("it has changed the old cluster's store".to_owned()));
@@ -130,6 +139,7 @@ impl RecoveryDrill {
         cluster.hit(Check::RecoveryDrilled);
         cluster.count(Check::RecoveryNeededRemoved, survivor.needed_removed.into());
         cluster.count(Check::RecoveryHadGaps, had_gaps.into());
+        cluster.count(Check::RecoveryRestored, had_older_copies.into());
         cluster.count(Check::RecoveryCompletedUpload, survivor.needed_upload.is_some().into());
         Ok(())
     }
@@ -236,6 +246,25 @@ impl Survivor {
         self.gaps.kept(self.lone.node().machine().logs()).collect()
     }
 
+    /// The missing records that were reported to have no older copy.
+    fn lost(&self) -> Vec<(LogId, Range<u64>)> {
+        self.gaps.lost(self.lone.node().machine().logs()).collect()
+    }
+
+    /// Checks that a missing record counts as lost exactly if the disk had no usable copy of it.
+    fn check_lost(&self) -> Result<(), String> {
+        let (logs, lost) = (self.lone.node().machine().logs(), self.lost());
+        let stored = self.stored.iter().map(|span| (span.log, span.first.0..span.end().0));
+        let stored = positions(&Vec::from_iter(stored));
+        let mut expected = positions(&self.missing());
+        expected
+            .retain(|&(log, at)| logs.floor(log, at) > Slot::NONE || !stored.contains(&(log, at)));
+        if positions(&lost) != expected {
+            return Err(format!("{lost:?} count as lost, but these have no copy: {expected:?}"));
+        }
+        Ok(())
+    }
+
     /// Works the gaps out again, now that the accepted slots are applied. They may differ from the
     /// reported ones only by records that those slots have relocated.
     fn update_gaps(&mut self) -> Result<(), String> {
@@ -300,12 +329,13 @@ impl Survivor {
         }
         self.update_gaps()?;
         self.check_removals()?;
+        self.check_lost()?;
         let status = self.lone.node().report().status(self.lone.now()).damage;
         let named = status.lost.iter().map(|lost| lost.first..lost.last + 1);
-        let missing = self.missing();
-        let reported = missing.iter().map(|(_, gap)| gap.clone()).take(status.lost.len().max(1));
+        let (missing, lost) = (self.missing(), self.lost());
+        let reported = lost.iter().map(|(_, gap)| gap.clone()).take(status.lost.len().max(1));
         if !named.eq(reported) {
-            return Err(format!("{missing:?} were missing, and its status has {:?}", status.lost));
+            return Err(format!("{lost:?} were lost, and its status has {:?}", status.lost));
         }
         if let Some(lost) = status.lost.first() {
             let abandoned = self.lone.ask(|client| client.abandon((), lost.slot));
@@ -313,7 +343,7 @@ impl Survivor {
         }
         self.wait_until("hold all records", |node| node.kept_slots().holds_all_records())?;
         for (log, tail) in self.tails.clone() {
-            let edges = missing.iter().filter(|(of, _)| *of == log);
+            let edges = missing.iter().chain(&lost).filter(|(of, _)| *of == log);
             let edges = edges.flat_map(|(_, gap)| [gap.start.saturating_sub(1), gap.end - 1]);
             let spread = (0..tail.0).step_by(tail.0.div_ceil(READS_MAX).max(1) as usize);
             for from in spread.chain(edges.take(READS_MAX as usize)) {
@@ -336,16 +366,14 @@ impl Survivor {
         }
         let read = read.ok().filter(|records| !records.is_empty());
         let read = read.ok_or_else(|| format!("record {from} of log {log} cannot be read"))?;
-        let missing = self.missing();
+        let lost = self.lost();
         // This client gets the same placeholders for gaps.
         let horizon =
             self.lone.node().machine().logs().cleanings().get(log).map_or(0, |of| of.horizon.0);
         let may_be_removed =
             |at| at < horizon && (changelog::change(at).1 || changelog::is_replaced(at, horizon));
-        let has_older_copy =
-            |at| at >= horizon && self.stored.iter().any(|span| span.holds(log, Position(at)));
         for (position, found) in (from.0..self.tails[&log].0).zip(read) {
-            let is_lost = missing.iter().any(|(of, gap)| *of == log && gap.contains(&position));
+            let is_lost = lost.iter().any(|(of, gap)| *of == log && gap.contains(&position));
             let chosen = checker.record(log, Position(position));
             let (may_abort, must_abort) = match checker.resolution(log, Position(position)) {
                 Resolution::Plain => (false, false),
@@ -359,13 +387,12 @@ impl Survivor {
                 }
                 _ if must_abort => false,
                 ReadRecord { content, timestamp_ms, .. } => {
-                    (!is_lost || has_older_copy(position))
-                        && content.map(|content| (content, timestamp_ms)) == chosen
+                    !is_lost && content.map(|content| (content, timestamp_ms)) == chosen
                 }
             };
             if !is_right {
                 let text = format!("record {position} of log {log} is {found:?}");
-                return Err(format!("{text}; chosen: {chosen:?}, reported as missing: {is_lost}"));
+                return Err(format!("{text}; chosen: {chosen:?}, reported as lost: {is_lost}"));
             }
         }
         Ok(())

@@ -274,6 +274,7 @@ named! {
         DamagedStoredChecked = "records found stored on a disk that had been damaged",
         RecoveryDrilled = "survivor found to go on alone after a recovery",
         RecoveryHadGaps = "survivor found to name and abandon its missing records",
+        RecoveryRestored = "survivor found to restore missing records from older copies",
         RecoveryNeededRemoved = "survivor found to get past slots that it had removed",
         RecoveryCompletedUpload = "survivor with missing records found to complete an upload",
         RunChecked = "run found to consist of whole appends of one client",

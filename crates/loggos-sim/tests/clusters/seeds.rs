@@ -124,11 +124,12 @@ fn damaged_slot_holds_no_snapshot_up() {
     assert!(coverage.get(Branch::SnapshotSent) > 0, "{coverage:?}");
 }
 
-/// The survivor lacked a record's newest copy, but had fetched a slot with an older one.
+/// The survivor lacked a record's newest copy, but had a slot with an older one.
 #[test]
-fn survivor_may_serve_an_older_copy_of_an_abandoned_record() {
-    let report = clean(run(2035, &Limits { focus: Some(Focus::Tiering), ..Limits::default() }));
-    assert!(report.coverage.get(Check::RecoveryHadGaps) > 0, "{:?}", report.coverage);
+fn survivor_restores_a_missing_record_from_an_older_copy() {
+    let limits = Limits { focus: Some(Focus::Compaction), ..Limits::default() };
+    let report = clean(run(86_431_128, &limits));
+    assert!(report.coverage.get(Check::RecoveryRestored) > 0, "{:?}", report.coverage);
 }
 
 /// The survivor applied relocations that followed a lost slot, which hid records that it held.

@@ -30,6 +30,13 @@ impl Logs {
         run.map_or(if is_erased { Slot::MAX } else { Slot::NONE }, |run| run.slot)
     }
 
+    /// The position from which all copies of a record are alike. Below it, an old copy may hold
+    /// records that have since been cleaned or erased.
+    pub fn unswept_from(&self, log: LogId) -> Position {
+        let horizon = self.cleanings.get(log).map_or(Position(0), |of| of.horizon);
+        horizon.max(self.participant.erased(log))
+    }
+
     /// Whether the log's local records may have gaps. The tier must not take such records.
     pub fn has_gaps(&self, log: LogId) -> bool {
         self.cleanings.get(log).is_some_and(|of| Some(of.horizon) > self.first_local(log))

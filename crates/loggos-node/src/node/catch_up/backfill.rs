@@ -14,10 +14,10 @@ use loggos_base::limits::MIB;
 use loggos_base::{Ballot, Batch, Instant, NodeId, Slot, SlotLayout};
 use loggos_log::{AppendId, Entry, Log, decode_layout, layout_bytes_max};
 use loggos_paxos::{FetchTimer, Message, SnapshotMessage};
-use loggos_state::stated_counts;
+use loggos_state::{Logs, stated_counts};
 use tracing::{debug, info};
 
-use super::gaps::Gaps;
+use super::gaps::{Gaps, Restorable};
 use crate::node::peers::links::Peers;
 
 /// The approximate size of the values in one request.
@@ -30,6 +30,8 @@ const FETCH_SLOTS_MAX: u64 = 256;
 const ATTEMPTS_MIN: usize = 4;
 /// The pause before slots that no peer had are asked for again.
 const ROUND_PAUSE: Duration = Duration::from_secs(5);
+/// How often the older copies of missing records are reviewed, which visits all of them.
+const REVIEW_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The outstanding request for slots.
 #[derive(Clone, Copy, Debug)]
@@ -69,6 +71,9 @@ pub(crate) struct Backfill {
     is_exhausted: bool,
     /// The records in the missing slots, if the members that had them may be gone.
     gaps: Option<Gaps>,
+    review_at: Instant,
+    /// What the last review found, if no member has the missing slots.
+    restorable: Option<Restorable>,
 }
 
 impl Backfill {
@@ -88,6 +93,8 @@ impl Backfill {
             has_silent_peer: false,
             is_exhausted: false,
             gaps,
+            review_at: Instant::default(),
+            restorable: None,
         }
     }
 
@@ -107,6 +114,30 @@ impl Backfill {
 
     pub(crate) fn has_gaps(&self) -> bool {
         self.gaps.is_some()
+    }
+
+    /// The first slot that holds an older copy of a missing record.
+    pub(crate) fn older_copies_from(&self) -> Option<Slot> {
+        self.gaps.as_ref()?.keep_from()
+    }
+
+    pub(crate) fn restorable(&self) -> Option<Restorable> {
+        self.restorable
+    }
+
+    pub(crate) fn is_review_due(&self, now: Instant) -> bool {
+        (self.gaps.is_some() || self.restorable.is_some()) && self.review_at <= now
+    }
+
+    /// Updates which older copies are kept. None is kept for a gap up to slot `spared_through`.
+    pub(crate) fn review(&mut self, now: Instant, spared_through: Slot, logs: &Logs, log: &Log) {
+        match &mut self.gaps {
+            Some(gaps) if gaps.last_slot() <= spared_through => gaps.forget_older_copies(),
+            Some(gaps) => gaps.review(logs, log),
+            None => {}
+        }
+        self.restorable = self.lost().map(Gaps::restorable);
+        self.review_at = now + REVIEW_INTERVAL;
     }
 
     /// Replaces the gaps after a snapshot. The peers have yet to be asked for the new ones.

@@ -5,15 +5,32 @@
 //! and the status must name the records, and segment compaction must put a marked record at each
 //! position once an operator gives them up. So the gaps are computed as the retained positions
 //! minus those in the slots that the log holds.
+//!
+//! A record is missing if its newest copy is. It is *lost* only if the replica has no older copy
+//! either ([`OlderCopies`]). Segment compaction restores the others without asking an operator.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use loggos_base::{LogId, Position, Slot, SlotLayout};
+use loggos_base::{LogId, Position, Slot, SlotLayout, Span};
 use loggos_io::Storage;
-use loggos_log::{Log, LogError};
+use loggos_log::{LayoutLookup, Log, LogError};
 use loggos_state::{KeptRun, Logs, StateMachine};
 use tracing::warn;
+
+use super::older_copies::OlderCopies;
+
+/// What a replica could do for its missing records if it led.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Restorable {
+    /// It has no older copy of any of them.
+    #[default]
+    Nothing,
+    /// Its older copies all follow lost records, which an operator must abandon first.
+    AfterLost,
+    /// It can restore the first missing record of some log.
+    Now,
+}
 
 /// The retained records that are missing from this replica's disk.
 #[derive(Debug)]
@@ -23,6 +40,11 @@ pub struct Gaps {
     last_slot: Slot,
     /// The missing ranges of records of each log, sorted by position.
     by_log: BTreeMap<LogId, Vec<KeptRun>>,
+    older: OlderCopies,
+    /// The first slot of the older copies. This and `restorable` may be out of date until the next
+    /// [`Gaps::review`].
+    keep_from: Option<Slot>,
+    restorable: Restorable,
 }
 
 impl Gaps {
@@ -37,7 +59,7 @@ impl Gaps {
     ) -> Result<Gaps, LogError> {
         let runs = logs.ids().into_iter().map(|id| (id, Vec::from_iter(logs.runs(id))));
         let by_log = runs.filter(|(_, runs)| !runs.is_empty()).collect();
-        let mut gaps = Gaps { last_slot: log.trimmed(), by_log };
+        let mut gaps = Gaps::new(log.trimmed(), by_log);
         // A remaining segment may have an entry for a removed slot, but the log does not serve it.
         let removed = log.removed_through();
         log.visit_layouts(storage, &mut |slot, layout| {
@@ -45,7 +67,13 @@ impl Gaps {
                 gaps.note_held(slot, layout);
             }
         })?;
+        gaps.review(logs, log);
         Ok(gaps)
+    }
+
+    fn new(last_slot: Slot, by_log: BTreeMap<LogId, Vec<KeptRun>>) -> Gaps {
+        let (older, restorable) = Default::default();
+        Gaps { last_slot, by_log, older, keep_from: None, restorable }
     }
 
     /// Like [`Gaps::find`], but returns `None` if no needed slot is missing, or after an error.
@@ -63,6 +91,45 @@ impl Gaps {
         self.last_slot
     }
 
+    /// The first slot that the log must keep for the sake of older copies.
+    pub(crate) fn keep_from(&self) -> Option<Slot> {
+        self.keep_from
+    }
+
+    pub(crate) fn restorable(&self) -> Restorable {
+        self.restorable
+    }
+
+    /// Forgets the older copies that are no longer needed, or that `log` can no longer read.
+    pub(crate) fn review(&mut self, logs: &Logs, log: &Log) {
+        for slot in log.damaged_slots() {
+            if let LayoutLookup::Known(_, layout) = log.layout_of_damaged(slot) {
+                layout.spans.iter().for_each(|of| self.older.remove(of.log, of.first..of.end()));
+            } else {
+                self.older.retain(|_, of| !(of.first_slot..=of.last_slot).contains(&slot));
+            }
+        }
+        self.older.retain(|id, stretch| {
+            stretch.first_slot > log.removed_through()
+                && restorable_from(logs, id).is_some_and(|from| from < stretch.end)
+        });
+        self.keep_from = self.older.first_slot();
+        let begins_with_copy = |id: &LogId| {
+            let first = self.kept_of(logs, *id).next();
+            first.is_some_and(|gap| self.has_older_copy(logs, *id, gap.start))
+        };
+        self.restorable = match self.keep_from {
+            None => Restorable::Nothing,
+            Some(_) if self.by_log.keys().any(begins_with_copy) => Restorable::Now,
+            Some(_) => Restorable::AfterLost,
+        };
+    }
+
+    /// Gives up the older copies, so that their segments can be removed.
+    pub(crate) fn forget_older_copies(&mut self) {
+        (self.older, self.keep_from, self.restorable) = Default::default();
+    }
+
     /// Updates the gaps after a missing slot has been appended to `log`.
     pub(crate) fn note_fetched(&mut self, slot: Slot, layout: &SlotLayout, log: &Log) {
         self.last_slot = self.last_slot.min(log.trimmed());
@@ -70,9 +137,16 @@ impl Gaps {
     }
 
     /// Closes the gaps that a slot in the log fills. Only the newest copy of a record counts,
-    /// because segment compaction reads no other.
+    /// because the scan of segment compaction finds no other. The rest are noted as older copies.
     fn note_held(&mut self, slot: Slot, layout: &SlotLayout) {
         self.close(layout, |gap| gap.is_original != layout.is_relocated() && gap.slot <= slot);
+        for span in &layout.spans {
+            let gaps = self.by_log.get(&span.log).into_iter().flatten();
+            for positions in gaps.filter_map(|gap| overlap(gap, span)) {
+                self.older.insert(span.log, positions, slot);
+                self.keep_from = Some(self.keep_from.map_or(slot, |first| first.min(slot)));
+            }
+        }
     }
 
     /// Closes the gaps that a newly applied slot fills with records copied by segment compaction.
@@ -84,6 +158,10 @@ impl Gaps {
     fn close(&mut self, layout: &SlotLayout, counts_for: impl Fn(&KeptRun) -> bool) {
         for span in &layout.spans {
             let Some(gaps) = self.by_log.get_mut(&span.log) else { continue };
+            let closed = gaps.iter().filter(|gap| counts_for(gap));
+            for positions in closed.filter_map(|gap| overlap(gap, span)) {
+                self.older.remove(span.log, positions);
+            }
             let cut = |gap: &KeptRun| {
                 if !counts_for(gap) {
                     return [Some(*gap), None];
@@ -107,13 +185,54 @@ impl Gaps {
 
     /// The ranges of missing positions that `logs` has neither trimmed nor moved to the tier.
     pub fn kept<'a>(&'a self, logs: &'a Logs) -> impl Iterator<Item = (LogId, Range<u64>)> + 'a {
-        let gaps =
-            self.by_log.iter().flat_map(|(log, gaps)| gaps.iter().map(move |gap| (log, gap)));
-        gaps.filter_map(|(log, gap)| {
-            let first = logs.first_local(*log)?.max(gap.first);
-            (first < gap.end).then_some((*log, first.0..gap.end.0))
+        self.by_log.keys().flat_map(move |log| {
+            self.kept_of(logs, *log).map(move |gap| (*log, gap.start.0..gap.end.0))
         })
     }
+
+    fn kept_of(&self, logs: &Logs, log: LogId) -> impl Iterator<Item = Range<Position>> {
+        let first_local = logs.first_local(log);
+        self.by_log.get(&log).into_iter().flatten().filter_map(move |gap| {
+            let first = first_local?.max(gap.first);
+            (first < gap.end).then_some(first..gap.end)
+        })
+    }
+
+    /// The parts of [`Gaps::kept`] that this replica cannot restore from older copies.
+    pub fn lost<'a>(&'a self, logs: &'a Logs) -> impl Iterator<Item = (LogId, Range<u64>)> + 'a {
+        self.kept(logs).flat_map(move |(log, gap)| {
+            let lost = self.lost_within(logs, log, Position(gap.start)..Position(gap.end));
+            lost.map(move |lost| (log, lost.start.0..lost.end.0))
+        })
+    }
+
+    /// The parts of a gap that have no usable older copy, in order.
+    pub(crate) fn lost_within(
+        &self,
+        logs: &Logs,
+        log: LogId,
+        gap: Range<Position>,
+    ) -> impl Iterator<Item = Range<Position>> {
+        let usable = restorable_from(logs, log).unwrap_or(gap.end).clamp(gap.start, gap.end);
+        let mut rest = self.older.absent(log, usable..gap.end).peekable();
+        let front_end = rest.next_if(|lost| lost.start == usable).map_or(usable, |lost| lost.end);
+        Some(gap.start..front_end).filter(|front| !front.is_empty()).into_iter().chain(rest)
+    }
+
+    /// Whether this record is missing, but can be restored from an older copy.
+    pub(crate) fn has_older_copy(&self, logs: &Logs, log: LogId, position: Position) -> bool {
+        self.older.holds(log, position)
+            && restorable_from(logs, log).is_some_and(|from| from <= position)
+    }
+}
+
+/// The first local position whose older copies may stand in for the newest.
+fn restorable_from(logs: &Logs, log: LogId) -> Option<Position> {
+    Some(logs.first_local(log)?.max(logs.unswept_from(log)))
+}
+
+fn overlap(gap: &KeptRun, span: &Span) -> Option<Range<Position>> {
+    Some(gap.first.max(span.first)..gap.end.min(span.end())).filter(|both| !both.is_empty())
 }
 
 #[cfg(test)]
@@ -129,7 +248,7 @@ mod tests {
             is_original,
         };
         let runs = vec![run(0, 10, 50, false), run(10, 40, 20, true)];
-        let mut gaps = Gaps { last_slot: Slot(60), by_log: BTreeMap::from([(LogId(0), runs)]) };
+        let mut gaps = Gaps::new(Slot(60), BTreeMap::from([(LogId(0), runs)]));
         let original = |first, records| SlotLayout::simple(Position(first), records);
         let copy = |first, records| SlotLayout {
             timestamp_ms: SlotLayout::RELOCATED,
@@ -144,8 +263,13 @@ mod tests {
         let ends =
             [3, 4, 10, 24, 25].map(|at| gaps.end_of(LogId(0), Position(at)).map(|end| end.0));
         assert_eq!(ends, [None, Some(10), None, Some(25), None]);
+        let older = |gaps: &Gaps| {
+            Vec::from_iter((0..40).filter(|at| gaps.older.holds(LogId(0), Position(*at))))
+        };
+        assert_eq!((older(&gaps), gaps.keep_from()), (Vec::from_iter(4..10), Some(Slot(20))));
 
         gaps.note_applied(&copy(4, 16));
+        assert!(older(&gaps).is_empty());
         assert_eq!(gaps.by_log[&LogId(0)], [run(20, 25, 20, true), run(30, 40, 20, true)]);
     }
 }

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::rc::Rc;
 
 use loggos_base::limits::KIB;
-use loggos_base::{Ballot, Batch, NodeId, Slot, SlotLayout};
+use loggos_base::{Ballot, Batch, LogId, NodeId, Position, Slot, SlotLayout};
 use loggos_io::Io;
 use loggos_log::{
     LayoutLookup, Log, LogEvent, NotStored, ReadEntry, ReadError, ReadHandle, encode_layout,
@@ -227,6 +227,18 @@ impl LogReader {
         let handle = self.begin(Reader::Own);
         self.own = Some((handle, None));
         log.read_slot(io, handle, slot).inspect_err(|_| self.abort(handle))
+    }
+
+    /// Like [`LogReader::read_own`], for the newest slot in the log that holds a given record.
+    pub(crate) fn read_own_record<I: Io>(
+        &mut self,
+        io: &mut I,
+        log: &mut Log,
+        (id, position): (LogId, Position),
+    ) -> Result<(), NotStored> {
+        let handle = self.begin(Reader::Own);
+        self.own = Some((handle, None));
+        log.read_position(io, handle, id, position).inspect_err(|_| self.abort(handle))
     }
 
     /// Takes the result of [`LogReader::read_own`], if it is ready.

@@ -142,8 +142,9 @@ impl Snapshots {
 
     /// The first slot that must stay in the log. This is `needed`, or lower while a snapshot is
     /// being sent: the receiver must fetch the slots after the snapshot, and would need another
-    /// snapshot if they were gone.
+    /// snapshot if they were gone. It is also lower for the older copies of missing records.
     pub(crate) fn keep_from(&self, needed: Slot) -> Slot {
+        let needed = self.backfill.older_copies_from().map_or(needed, |first| first.min(needed));
         self.sent.as_ref().map_or(needed, |sent| needed.min(sent.slot.next()))
     }
 
@@ -381,6 +382,10 @@ impl Snapshots {
 
     pub(crate) fn backfill(&self) -> &Backfill {
         &self.backfill
+    }
+
+    pub(crate) fn backfill_mut(&mut self) -> &mut Backfill {
+        &mut self.backfill
     }
 
     /// Whether a complete state is waiting. If so, [`Snapshots::advance`] needs the accepted slots.

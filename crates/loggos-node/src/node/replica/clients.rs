@@ -228,7 +228,11 @@ impl Node {
     /// # Errors
     /// A footer cannot be read.
     pub fn find_gaps<I: Io>(&mut self, io: &mut I) -> Result<Gaps, LogError> {
-        Gaps::find(io, &mut self.log, self.applier.machine().logs())
+        let mut gaps = Gaps::find(io, &mut self.log, self.applier.machine().logs())?;
+        if self.identity().is_witness() {
+            gaps.forget_older_copies();
+        }
+        Ok(gaps)
     }
 
     /// The records in this replica's slots, including copies that newer ones have superseded.
@@ -236,8 +240,12 @@ impl Node {
     /// # Errors
     /// As [`Node::find_gaps`].
     pub fn stored_spans<I: Io>(&mut self, io: &mut I) -> Result<Vec<Span>, LogError> {
-        let mut spans = Vec::new();
-        self.log.visit_layouts(io, &mut |_, layout| spans.extend(layout.spans.iter().copied()))?;
+        let (mut spans, removed) = (Vec::new(), self.log.removed_through());
+        self.log.visit_layouts(io, &mut |slot, layout| {
+            if slot > removed {
+                spans.extend(layout.spans.iter().copied());
+            }
+        })?;
         Ok(spans)
     }
 

@@ -277,8 +277,9 @@ impl Node {
         self.inputs.extend(disconnected.into_iter().map(Input::PeerDisconnected));
     }
 
-    fn tune_core(&mut self) {
-        self.core.set_priority(self.options.priority(self.room.lacks_store(), self.map.as_deref()));
+    pub(super) fn tune_core(&mut self) {
+        let (map, restorable) = (self.map.as_deref(), self.snapshots.backfill().restorable());
+        self.core.set_priority(self.options.priority(self.room.lacks_store(), restorable, map));
         let identity = &self.options.identity;
         let is_learner = identity.role_of(identity.node) == Some(MemberRole::Learner);
         self.core.set_catch_up_paced(self.map.is_some() && is_learner);

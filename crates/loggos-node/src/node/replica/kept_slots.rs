@@ -89,6 +89,18 @@ impl KeptSlots<'_> {
         self.coverage.by_all_others().max(self.held_by_voters().unwrap_or_default())
     }
 
+    /// The slot up to which this node need not restore missing records from older copies, because
+    /// another member has them all. A witness never leads, so it cannot restore any.
+    pub(super) fn spared_from_restoring(&self) -> Slot {
+        if self.identity.is_witness() {
+            return Slot::MAX;
+        }
+        let members = self.identity.configuration.iter().flat_map(|known| &known.members);
+        let others = members.filter(|of| of.node != self.identity.node && of.may_lead());
+        let complete = |node| self.coverage.complete_at_all_members([node].into_iter());
+        others.map(|member| complete(member.node)).max().unwrap_or_default()
+    }
+
     /// On a witness, the slot up to which every full voter holds all retained records.
     fn held_by_voters(&self) -> Option<Slot> {
         let known = self.identity.configuration.as_ref().filter(|_| self.identity.is_witness())?;

@@ -214,7 +214,7 @@ impl NodeReport<'_> {
         }
         if let Some(gaps) = self.snapshots.backfill().lost() {
             let (slot, logs) = (gaps.last_slot().0, self.applier.machine().logs());
-            lost.extend(gaps.kept(logs).take(LOST_LISTED_MAX).filter_map(|(log, positions)| {
+            lost.extend(gaps.lost(logs).take(LOST_LISTED_MAX).filter_map(|(log, positions)| {
                 let log = logs.name(log)?.to_owned();
                 Some(LostRecords { slot, log, first: positions.start, last: positions.end - 1 })
             }));

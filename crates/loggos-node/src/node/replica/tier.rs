@@ -10,6 +10,7 @@ use tracing::warn;
 
 use super::Node;
 use crate::node::apply::applier::Applier;
+use crate::node::catch_up::gaps::Restorable;
 use crate::node::catch_up::log_reader::LogReader;
 use crate::node::room::QuorumRoom;
 use crate::node::tiering::{
@@ -85,6 +86,7 @@ impl Node {
             has_heads: self.feature_level() >= self.proposer.tiering.options.heads_feature_level,
             may_rewrite: self.feature_level()
                 >= self.proposer.tiering.options.rewrite_feature_level,
+            restorable: self.snapshots.backfill().restorable(),
             map: self.map.as_deref(),
             link: &mut self.tier,
             tiering: &mut self.proposer.tiering,
@@ -102,6 +104,7 @@ impl Node {
 /// Submits jobs to the object store's worker, and delivers each result to the job's owner.
 pub(crate) struct TierDriver<'a> {
     runs_tiering: bool,
+    restorable: Option<Restorable>,
     has_heads: bool,
     may_rewrite: bool,
     map: Option<&'a loggos_protocol::placement::ClusterMap>,
@@ -231,7 +234,8 @@ impl<'a> TierDriver<'a> {
             && options.identity.own_member().is_none_or(|own| !own.votes)
             && !tiering.monitor.has_reached_store();
         if self.room.set_lacks_store(tiering.monitor.lacks_store() || is_unproved) {
-            self.core.set_priority(self.options.priority(self.room.lacks_store(), self.map));
+            let lacks_store = self.room.lacks_store();
+            self.core.set_priority(self.options.priority(lacks_store, self.restorable, self.map));
         }
         let must_transfer =
             runs_tiering && tiering.monitor.take_transfer() && self.room.lacks_store();

@@ -91,6 +91,9 @@ impl Node {
         self.member_file.update(io, &self.options, durable_epoch).map_err(NodeFailure::Members)?;
         let extent = self.log.extent(self.peers.durability().initial().life);
         self.peers.advance(extent, self.kept_slots().holdings());
+        if self.snapshots.backfill().is_review_due(now) {
+            self.review_gaps(now);
+        }
         let keep_from = self.snapshots.keep_from(self.kept_slots().keep_from());
         self.log.set_needs(keep_from, self.kept_slots().covered_elsewhere());
         let table_bytes = self.applier.layouts().bytes();

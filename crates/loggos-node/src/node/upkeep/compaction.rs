@@ -18,7 +18,8 @@
 //!
 //! A slot that no member can read stops the compaction, until an operator abandons it. Then a pass
 //! goes past that slot, and puts a marked record without a body at each lost position. Slots that
-//! no member has fetched after a snapshot are abandoned together ([`Gaps`]).
+//! no member has fetched after a snapshot are abandoned together ([`Gaps`]). If the leader has
+//! older copies of their records, a pass restores those, and needs no operator.
 //!
 //! Compaction by key ([`cleaner`]) uses the same rounds. Its jobs alternate with the passes. On a
 //! full disk, both take the oldest segment first ([`full_disk`]).
@@ -42,16 +43,16 @@ pub(crate) use self::cleaner::Clocks;
 use self::cleaner::{Cleaner, JobStep};
 use self::credit::Credit;
 use self::full_disk::FullDisk;
-use crate::node::catch_up::gaps::Gaps;
+use crate::node::catch_up::gaps::{Gaps, Restorable};
 use crate::node::catch_up::log_reader::LogReader;
 use crate::node::limits::CompactionCounters;
 use crate::node::options::NodeOptions;
 use loggos_base::limits::{KIB, MIB};
 use loggos_base::{Batch, Instant, LogId, Slot};
 use loggos_io::Io;
-use loggos_log::{Log, NotStored};
+use loggos_log::{Log, NotStored, ReadEntry};
 use loggos_protocol::LimitStatus;
-use loggos_state::{BatchBuilder, CopyOrder, StateMachine};
+use loggos_state::{BatchBuilder, CopyOrder, Logs, StateMachine};
 
 use round::{Horizons, MovingLog, Round, ScanStep, first_unscanned};
 
@@ -89,6 +90,8 @@ enum CompactionStep {
     Scanning(Round),
     /// Waits for the slot at the round's cursor.
     Reading(Round),
+    /// Waits for a slot with older copies of missing records.
+    Restoring(Round),
     /// Maps or removes the records of a round, for compaction by key.
     Sifting(Round),
     Proposing(Round),
@@ -151,6 +154,9 @@ pub(crate) struct Compaction {
     is_urgent: bool,
     /// The lost slots that an operator has given up.
     abandoned: BTreeSet<Slot>,
+    /// The last slot that no member has, if a pass can make progress towards it without an
+    /// operator.
+    gaps_through: Slot,
     counters: CompactionCounters,
 }
 
@@ -186,6 +192,7 @@ impl Compaction {
             has_finished_a_pass: false,
             is_urgent: false,
             abandoned: BTreeSet::new(),
+            gaps_through: Slot::NONE,
             counters: CompactionCounters::default(),
         }
     }
@@ -223,6 +230,7 @@ impl Compaction {
         (self.step, self.proposed) = (CompactionStep::Idle, Slot::NONE);
         (self.has_finished_a_pass, self.scanned) = (false, Slot::NONE);
         self.abandoned.clear();
+        self.gaps_through = Slot::NONE;
         self.cleaner.stop();
         self.disk.stop();
         self.clocks = Clocks::default();
@@ -239,7 +247,8 @@ impl Compaction {
 
     /// When [`Compaction::advance`] has something to do, where `applied` is the last applied slot.
     pub(crate) fn next_deadline(&self, applied: Slot) -> Option<Instant> {
-        let waits = applied < self.proposed || matches!(self.step, CompactionStep::Reading(_));
+        let reads = matches!(self.step, CompactionStep::Reading(_) | CompactionStep::Restoring(_));
+        let waits = applied < self.proposed || reads;
         (!waits).then_some(self.resume_at)
     }
 
@@ -258,10 +267,7 @@ impl Compaction {
         lost: Option<&Gaps>,
     ) -> Option<Batch> {
         let now = io.now();
-        // Missing slots without retained records can be abandoned without asking an operator.
-        if let Some(gaps) = lost.filter(|gaps| gaps.kept(machine.logs()).next().is_none()) {
-            self.abandon(gaps.last_slot());
-        }
+        self.note_gaps(lost, machine.logs());
         if now < self.resume_at || machine.applied() < self.proposed {
             return None;
         }
@@ -322,6 +328,7 @@ impl Compaction {
             }
             CompactionStep::Scanning(round) => self.scan(io, round, machine, (log, reader), lost),
             CompactionStep::Reading(round) => self.take_read(now, round, machine, reader),
+            CompactionStep::Restoring(round) => self.restore(now, round, machine, reader, lost),
             CompactionStep::Proposing(_) if !log.has_room_for_copies() => self.pause(now),
             CompactionStep::Proposing(_) if self.disk.must_reorder(machine, log) => {
                 CompactionStep::Idle
@@ -354,6 +361,16 @@ impl Compaction {
 
     // ---- when, and how far ------------------------------------------------------------------
 
+    /// Makes a pass due if the missing slots have no retained records, or some can be restored.
+    fn note_gaps(&mut self, lost: Option<&Gaps>, logs: &Logs) {
+        let needs_no_operator =
+            |gaps: &&Gaps| gaps.restorable() == Restorable::Now || gaps.kept(logs).next().is_none();
+        let through = lost.filter(needs_no_operator).map_or(Slot::NONE, Gaps::last_slot);
+        if through > std::mem::replace(&mut self.gaps_through, through) {
+            self.scanned = Slot::NONE;
+        }
+    }
+
     /// The last slot to free so that the log's wasted space falls below the threshold `excess`.
     fn last_slot_over(&self, excess: u64, live_bytes: u64, log: &Log) -> Slot {
         let slack = if log.is_space_short() { self.slack_bytes_min } else { self.slack_bytes };
@@ -362,7 +379,8 @@ impl Compaction {
         // While appends are refused, even a small gain is worth copying everything.
         let share = if log.refuses_appends() { needed / 16 } else { needed / 4 };
         let allowed = ((share + slack / 2).saturating_mul(excess) / 4).saturating_add(needed);
-        log.last_slot_beyond(allowed).max(self.abandoned.last().copied().unwrap_or_default())
+        let abandoned = self.abandoned.last().copied().unwrap_or_default();
+        log.last_slot_beyond(allowed).max(abandoned).max(self.gaps_through)
     }
 
     fn pause(&mut self, now: Instant) -> CompactionStep {
@@ -479,13 +497,7 @@ impl Compaction {
             ScanStep::Done => self.end_scan(round, machine, false),
             ScanStep::Read(slot) => match reader.read_own(io, log, slot) {
                 Ok(()) => CompactionStep::Reading(round),
-                Err(NotStored::Busy | NotStored::NotDurable) => {
-                    self.resume_at = now + BUSY_PAUSE;
-                    CompactionStep::Scanning(round)
-                }
-                Err(NotStored::Missing) => {
-                    self.end_early(now, round, machine, "the slot is no longer in the log")
-                }
+                Err(why) => self.retry_read(now, round, machine, why),
             },
             ScanStep::Missing => {
                 let (slot, logs) = (round.cursor(), machine.logs());
@@ -494,18 +506,64 @@ impl Compaction {
                 // mapped.
                 let is_abandoned = |slot| self.pass.is_some() && self.abandoned.contains(&slot);
                 let (lost, may_replace) = (log.unavailable().get(&slot), is_abandoned(slot));
+                let gaps = gaps.filter(|_| self.pass.is_some() && log.never_held(slot));
                 if lost.is_some_and(|layout| round.pass_lost(layout, may_replace, logs)) {
                     CompactionStep::Scanning(round)
+                } else if let Some(record) = gaps.and_then(|of| round.next_to_restore(of, logs)) {
+                    match reader.read_own_record(io, log, record) {
+                        Ok(()) => CompactionStep::Restoring(round),
+                        Err(why) => self.retry_read(now, round, machine, why),
+                    }
                 } else if let Some(gaps) = gaps
-                    && is_abandoned(gaps.last_slot())
-                    && log.never_held(slot)
+                    && round.pass_gap(gaps, is_abandoned(gaps.last_slot()), logs)
                 {
-                    round.pass_gap(gaps, logs);
                     CompactionStep::Scanning(round)
                 } else {
                     self.end_early(now, round, machine, "the log lacks the slot")
                 }
             }
+        }
+    }
+
+    /// Handles a read that the log did not start.
+    fn retry_read(
+        &mut self,
+        now: Instant,
+        round: Round,
+        machine: &StateMachine,
+        why: NotStored,
+    ) -> CompactionStep {
+        match why {
+            NotStored::Busy | NotStored::NotDurable => {
+                self.resume_at = now + BUSY_PAUSE;
+                CompactionStep::Scanning(round)
+            }
+            NotStored::Missing => {
+                self.end_early(now, round, machine, "the slot is no longer in the log")
+            }
+        }
+    }
+
+    fn restore(
+        &mut self,
+        now: Instant,
+        mut round: Round,
+        machine: &StateMachine,
+        reader: &mut LogReader,
+        gaps: Option<&Gaps>,
+    ) -> CompactionStep {
+        let ReadEntry { slot, layout, batch, .. } = match reader.take_own() {
+            None => return CompactionStep::Restoring(round),
+            Some(Ok(entry)) => entry,
+            Some(Err(error)) => return self.end_early(now, round, machine, &error.to_string()),
+        };
+        self.throttle(now, batch.entry_size());
+        if let Some((layout, gaps)) = layout.zip(gaps)
+            && round.restore((slot, &layout, batch.value()), gaps, machine.logs())
+        {
+            CompactionStep::Scanning(round)
+        } else {
+            self.end_early(now, round, machine, "the older copy is no longer usable")
         }
     }
 

@@ -23,6 +23,8 @@ pub(super) struct Copies {
     pub begins_run: bool,
     /// The latest slot in which the round has found one of the records.
     pub source_slot: Slot,
+    /// The slot from which the round last took an older copy of a missing record.
+    pub restored_from: Slot,
     pub block: Vec<u8>,
     /// The bytes of `block` that have already been put into commands.
     pub taken_bytes: usize,
@@ -44,6 +46,7 @@ impl Copies {
             rest_from: None,
             begins_run: false,
             source_slot: Slot::NONE,
+            restored_from: Slot::NONE,
             block: Vec::new(),
             taken_bytes: 0,
             arrivals: VecDeque::new(),
@@ -61,7 +64,12 @@ impl Copies {
     /// Adds the records that are still needed, and returns their size. Compressed records stay
     /// compressed.
     pub(super) fn add(&mut self, stored: StoredRecords<'_>) -> usize {
-        let end = self.run.end.min(stored.first.plus(stored.records.into()));
+        self.add_below(self.run.end, stored)
+    }
+
+    /// Like [`Copies::add`], but leaves out the records from `end` on.
+    pub(super) fn add_below(&mut self, end: Position, stored: StoredRecords<'_>) -> usize {
+        let end = end.min(self.run.end).min(stored.first.plus(stored.records.into()));
         if !(stored.first..end).contains(&self.next) {
             return 0;
         }

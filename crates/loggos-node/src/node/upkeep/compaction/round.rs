@@ -277,12 +277,51 @@ impl Round {
         true
     }
 
-    /// Handles a slot that no member has, and whose contents are unknown. Replaces some of the
-    /// wanted records in `gaps` with markers, and skips the slot once no log's next record is lost.
-    pub(super) fn pass_gap(&mut self, gaps: &Gaps, logs: &Logs) {
-        let open = self.logs.iter().filter(|(_, copies)| copies.rest_from.is_none());
-        let mut in_gap = open.filter_map(|(log, copies)| {
+    fn open_logs(&self) -> impl Iterator<Item = (&LogId, &Copies)> {
+        self.logs.iter().filter(|(_, copies)| copies.rest_from.is_none())
+    }
+
+    /// A wanted record that is missing but has an older copy. The log that is furthest behind goes
+    /// first, so that a slot with the records of many logs is usually read only once.
+    pub(super) fn next_to_restore(&self, gaps: &Gaps, logs: &Logs) -> Option<(LogId, Position)> {
+        let held = self.open_logs().filter(|(log, of)| gaps.has_older_copy(logs, **log, of.next));
+        held.min_by_key(|(_, of)| of.restored_from).map(|(log, of)| (*log, of.next))
+    }
+
+    /// Collects the older copies that `slot` has of wanted, missing records, and returns whether it
+    /// had any. The cursor stays, because the records that follow a gap may be in the next slot.
+    pub(super) fn restore(
+        &mut self,
+        (slot, layout, value): (Slot, &SlotLayout, &[u8]),
+        gaps: &Gaps,
+        logs: &Logs,
+    ) -> bool {
+        let gap_end = |round: &Round, log| {
+            let next = round.logs.get(&log).filter(|of| of.rest_from.is_none())?.next;
+            Some((next, gaps.end_of(log, next).filter(|_| gaps.has_older_copy(logs, log, next))?))
+        };
+        let is_wanted = |span: &&Span| {
+            gap_end(self, span.log).is_some_and(|(next, _)| span.holds(span.log, next))
+        };
+        let mut wanted =
+            Vec::from_iter(layout.spans.iter().filter(is_wanted).map(|of| (of.log, of.first)));
+        visit_records(value, layout, &mut wanted, |stored| {
+            if let Some((_, end)) = gap_end(self, stored.log) {
+                self.logs.entry(stored.log).and_modify(|copies| copies.restored_from = slot);
+                self.add_below(end, stored);
+            }
+            true
+        });
+        !wanted.is_empty()
+    }
+
+    /// Handles a slot that no member has, and whose contents are unknown, once there is nothing to
+    /// restore. Skips the slot if no log's next record is lost. Otherwise it replaces some of those
+    /// records with markers, or returns `false` if it may not.
+    pub(super) fn pass_gap(&mut self, gaps: &Gaps, may_replace: bool, logs: &Logs) -> bool {
+        let in_gap = self.open_logs().find_map(|(log, copies)| {
             let end = gaps.end_of(*log, copies.next)?.min(copies.run.end);
+            let end = gaps.lost_within(logs, *log, copies.next..end).next()?.end;
             let horizon = logs.cleanings().get(*log).map_or(0, |cleaning| cleaning.horizon.0);
             let limit = horizon
                 .saturating_sub(copies.next.0)
@@ -290,10 +329,12 @@ impl Round {
             let records = (end.0 - copies.next.0).min(limit) as u32;
             Some(Span { log: *log, first: copies.next, records })
         });
-        match in_gap.next() {
-            Some(span) => self.add_lost(span, logs),
+        match in_gap {
+            Some(span) if may_replace => self.add_lost(span, logs),
+            Some(_) => return false,
             None => self.pass_slot(),
         }
+        true
     }
 
     /// Adds a lost-record marker for each position of the span. The cleaned part of a log may have
@@ -321,6 +362,10 @@ impl Round {
     }
 
     fn add(&mut self, stored: StoredRecords<'_>) {
+        self.add_below(Position(u64::MAX), stored);
+    }
+
+    fn add_below(&mut self, end: Position, stored: StoredRecords<'_>) {
         let has_enough = self.has_enough();
         let copies = self.logs.get_mut(&stored.log).expect("only wanted logs are visited");
         if copies.rest_from.is_some() {
@@ -330,7 +375,7 @@ impl Round {
             (copies.rest_from, self.open) = (Some(self.cursor), self.open - 1);
             return;
         }
-        self.bytes += copies.add(stored);
+        self.bytes += copies.add_below(end, stored);
         copies.source_slot = self.cursor;
         if copies.next == copies.run.end {
             // These records were moved before, so the log's next ones may be in any slot.
@@ -365,8 +410,7 @@ impl Round {
 
     /// Ends the scan. Returns the logs whose relocation continues in the next round.
     pub(super) fn end_scan(&mut self) -> BTreeMap<LogId, MovingLog> {
-        let open = self.logs.iter().filter(|(_, of)| of.rest_from.is_none());
-        let moving = open.filter_map(|(log, of)| {
+        let moving = self.open_logs().filter_map(|(log, of)| {
             Some((*log, MovingLog { end: of.run.end, timestamp_ms: of.last_ms? }))
         });
         let moving = moving.collect();
