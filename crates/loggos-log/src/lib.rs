@@ -655,7 +655,21 @@ impl Log {
         log: LogId,
         position: Position,
     ) -> Result<(), NotStored> {
-        let target = ReadTarget::Position(log, position);
+        self.read_position_since(disk, handle, (log, position), Slot::NONE)
+    }
+
+    /// Like [`Log::read_position`], but ignores the copies in slots below `floor`.
+    ///
+    /// # Errors
+    /// The same as for [`Log::read_position`].
+    pub fn read_position_since<D: Disk>(
+        &mut self,
+        disk: &mut D,
+        handle: ReadHandle,
+        (log, position): (LogId, Position),
+        floor: Slot,
+    ) -> Result<(), NotStored> {
+        let target = ReadTarget::Position(log, position, floor);
         self.reader.start(handle, target, &mut self.shared, disk)
     }
 

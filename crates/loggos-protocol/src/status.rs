@@ -225,6 +225,9 @@ impl LimitStatus {
     /// The name of the limit on the disk space for the copies of compaction by key. It is listed
     /// only while a cleaning waits for more.
     pub const CLEANING_ROOM_BYTES: &str = "cleaning_room_bytes";
+    /// The name under which a node counts the missing records that it can restore from older
+    /// copies. `max` is the number of all its missing records. It is listed only while it has some.
+    pub const OLDER_COPIES: &str = "older_copies";
 
     /// Whether at least 80% is in use.
     pub fn is_near(&self) -> bool {
@@ -283,6 +286,11 @@ pub struct DamageStatus {
     /// The retained records in slots that every peer was asked for and none supplied. If there are
     /// many such slots, only the first ones are listed.
     pub lost: Vec<LostRecords>,
+}
+
+impl DamageStatus {
+    /// A list of lost records that has this many entries, or more, may be incomplete.
+    pub const LOST_LISTED_MAX: usize = 256;
 }
 
 /// Records of one log in a damaged slot.

@@ -137,7 +137,12 @@ impl Runs {
 
     /// The run that follows the latest copies.
     pub(super) fn rest_of_lap(&self, sweep_slot: Slot) -> Option<usize> {
-        Some(self.index_of(self.next)).filter(|index| self.may_copy(*index, sweep_slot))
+        self.holding(self.next, sweep_slot)
+    }
+
+    /// The run that holds this position, if the limit on runs permits copies from it.
+    pub(super) fn holding(&self, position: Position, sweep_slot: Slot) -> Option<usize> {
+        Some(self.index_of(position)).filter(|index| self.may_copy(*index, sweep_slot))
     }
 
     /// The run to copy next in order to free the lowest slot.

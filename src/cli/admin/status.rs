@@ -16,7 +16,7 @@ use loggos_node::wire::status::{
 use super::warnings::{write_clocks, write_limits};
 use crate::cli::args::{StatusArgs, StatusCheck};
 use crate::cli::client::abandon::{
-    command_for, describe, holder_advice, lost_records, possible_holders,
+    command_for, describe, lost_records, older_copies, possible_holders,
 };
 use crate::cli::client::targets::connect_to_blank;
 use crate::cli::error::{CliError, Exit};
@@ -284,6 +284,12 @@ fn write_snapshots(groups: &[GroupStatus], text: &mut String) {
             0 => format!("and lacks the old records of {missing_slots} slots\n"),
             _ => format!("{received_bytes} of {state_bytes} bytes of the state so far\n"),
         });
+        if let count @ 1.. = older_copies(status) {
+            text.push_str(&format!(
+                "{node}: keeps older copies of {count} of those records, and restores them if no \
+                 member has the slots\n"
+            ));
+        }
     }
 }
 
@@ -307,9 +313,11 @@ fn write_lost(group: &GroupStatus, text: &mut String) {
     if lost.is_empty() {
         return;
     }
-    let lines = String::from_iter(lost.iter().map(|lost| format!("  {}\n", describe(lost))));
-    if let Some(node) = possible_holders(group).first() {
-        let advice = holder_advice(group, *node);
+    let mut lines = String::from_iter(lost.iter().map(|lost| format!("  {}\n", describe(lost))));
+    if lost.len() >= DamageStatus::LOST_LISTED_MAX {
+        lines.push_str("  and possibly more\n");
+    }
+    if let Some((_, advice)) = possible_holders(group).first() {
         return text.push_str(&format!("\nthe leader lacks these records:\n{lines}{advice}\n"));
     }
     text.push_str(&format!("\nno member that answers has these records:\n{lines}"));

@@ -54,7 +54,9 @@ pub(super) fn write_clocks(groups: &[GroupStatus], text: &mut String) {
 pub(super) fn write_limits(groups: &[GroupStatus], text: &mut String) {
     for group in groups {
         let limits = answer_of(group).into_iter().flat_map(|status| &status.limits);
-        for LimitStatus { name, key_space, used, max } in limits.filter(|limit| limit.is_near()) {
+        // Older copies are reported with the snapshot that they belong to.
+        let near = limits.filter(|of| of.is_near() && of.name != LimitStatus::OLDER_COPIES);
+        for LimitStatus { name, key_space, used, max } in near {
             let place = match key_space {
                 Some(space) => format!(" of the key space {space:?}"),
                 None => group.group.map_or(String::new(), |group| format!(" of group {group}")),

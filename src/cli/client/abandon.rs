@@ -9,8 +9,8 @@ use std::time::{Duration, Instant};
 
 use loggos_base::GroupId;
 use loggos_client::blocking::Client;
-use loggos_client::{GroupStatus, NodeStatus};
-use loggos_node::wire::status::LostRecords;
+use loggos_client::{GroupStatus, LimitStatus, NodeStatus};
+use loggos_node::wire::status::{DamageStatus, LostRecords};
 
 use super::compaction;
 use super::targets::{connect, find_log, is_witness};
@@ -34,28 +34,47 @@ pub(crate) fn lost_records(group: &GroupStatus) -> Vec<&LostRecords> {
     of_leader.filter(|lost| answers().all(|status| lacks(status, lost.slot))).collect()
 }
 
-/// The members that may have older copies of records that the leader has never fetched. Like the
-/// leader they lack slots, but they do not report all of those records as lost.
-pub(crate) fn possible_holders(group: &GroupStatus) -> Vec<u16> {
+/// The number of missing records that a member can restore from older copies.
+pub(crate) fn older_copies(status: &NodeStatus) -> u64 {
+    let listed = status.limits.iter().find(|limit| limit.name == LimitStatus::OLDER_COPIES);
+    listed.map_or(0, |limit| limit.used)
+}
+
+/// The members that may be able to restore records that the leader has lost, each with advice for
+/// the operator.
+pub(crate) fn possible_holders(group: &GroupStatus) -> Vec<(u16, String)> {
     let lacks_slots = |status: &&NodeStatus| status.snapshot.is_some_and(|of| of.missing_slots > 0);
     let Some(leader) = leader(group).filter(lacks_slots) else { return Vec::new() };
     let has_lost = |status: &NodeStatus, lost: &LostRecords| {
         let mut own = status.damage.lost.iter();
         own.any(|own| own.log == lost.log && own.first <= lost.first && lost.last <= own.last)
     };
+    let has_lost_as_much = |status: &NodeStatus| {
+        leader.damage.lost.len() < DamageStatus::LOST_LISTED_MAX
+            && leader.damage.lost.iter().all(|lost| has_lost(status, lost))
+    };
+    let advice = |status: &NodeStatus| {
+        let NodeStatus { node, snapshot, .. } = status;
+        if snapshot.is_some_and(|of| of.state_bytes > 0) {
+            Some(format!("node {node} is catching up, and may have older copies: wait for it"))
+        } else if older_copies(status) == 0 || has_lost_as_much(status) {
+            None
+        } else if older_copies(status) > older_copies(leader) {
+            Some(format!(
+                "node {node} has older copies of some of them, and restores those once it leads: \
+                 wait for that, or run `loggos transfer-leader --group {} --to {node}`",
+                group.group.unwrap_or(0)
+            ))
+        } else {
+            Some(format!(
+                "node {node} has no more older copies than the leader, but they may be of other \
+                 records: stop it and copy its directory, which can be recovered alone"
+            ))
+        }
+    };
     let answers = group.nodes.iter().filter_map(|node| node.status.as_ref());
-    let behind = answers.filter(|status| status.snapshot.is_some() && !is_witness(status));
-    let holders = behind.filter(|of| !leader.damage.lost.iter().all(|lost| has_lost(of, lost)));
-    holders.map(|status| status.node).collect()
-}
-
-/// Tells the operator how to let a member restore the records of which it has older copies.
-pub(crate) fn holder_advice(group: &GroupStatus, node: u16) -> String {
-    format!(
-        "node {node} may have older copies of the records, and restores them once it leads: wait \
-         for that, or run `loggos transfer-leader --group {} --to {node}`",
-        group.group.unwrap_or(0)
-    )
+    let others = answers.filter(|status| status.node != leader.node && !is_witness(status));
+    others.filter_map(|status| Some((status.node, advice(status)?))).collect()
 }
 
 /// Describes the lost records in one human-readable line.
@@ -91,6 +110,9 @@ pub(crate) fn run(output: &mut Output, args: &AbandonArgs) -> Result<(), CliErro
                  value of its key current again, and a cleaned range gets only one placeholder"
             );
         }
+    }
+    if lost.len() >= DamageStatus::LOST_LISTED_MAX {
+        warning!("only the first {} ranges of abandoned records are listed", lost.len());
     }
     if let Some(last) = lost.last() {
         wait_until_passed(&client.of_group(GroupId(args.group)), args, group.leader, last.slot)?;
@@ -131,10 +153,13 @@ fn check<'a>(group: &'a GroupStatus, args: &AbandonArgs) -> Result<Vec<&'a LostR
 }
 
 fn check_holders(group: &GroupStatus, without_nodes: &[u16]) -> Result<(), String> {
-    let holder = possible_holders(group).into_iter().find(|of| !without_nodes.contains(of));
-    holder.map_or(Ok(()), |node| {
-        Err(format!("{}; to discard them, add --without-nodes {node}", holder_advice(group, node)))
-    })
+    match possible_holders(group).into_iter().find(|(node, _)| !without_nodes.contains(node)) {
+        Some((node, advice)) => Err(format!(
+            "the records may not all be lost: {advice}. To do without its copies, add \
+             --without-nodes {node}"
+        )),
+        None => Ok(()),
+    }
 }
 
 /// Waits until the leader has relocated the retained records up to slot `last`. The request is
@@ -178,25 +203,42 @@ mod tests {
 
     use super::*;
 
-    /// Two members that lack slots, and report these positions as lost. The first one leads.
-    fn group(lost: [(u64, u64); 2]) -> GroupStatus {
-        let answers = (1..).zip(lost).map(|(node, (first, last))| {
-            let snapshot = Some(SnapshotStatus { missing_slots: 5, ..Default::default() });
-            let mut status = NodeStatus { node, leader: Some(1), snapshot, ..Default::default() };
-            status.damage.lost.push(LostRecords { slot: 7, log: "orders".into(), first, last });
-            (NodeId(node), format!("h{node}:1"), Ok(status))
+    /// A member that has lost the positions from `first` to 9 in each of several logs, and has this
+    /// many older copies.
+    fn member(logs: usize, first: u64, older_copies: u64) -> NodeStatus {
+        let snapshot = Some(SnapshotStatus { missing_slots: 5, ..Default::default() });
+        let mut status = NodeStatus { leader: Some(1), snapshot, ..Default::default() };
+        let lost = |log: usize| LostRecords { slot: 7, log: log.to_string(), first, last: 9 };
+        status.damage.lost.extend((0..logs).map(lost));
+        let name = LimitStatus::OLDER_COPIES.to_owned();
+        status.limits.push(LimitStatus { name, used: older_copies, ..Default::default() });
+        status
+    }
+
+    fn check_beside(leader: NodeStatus, other: NodeStatus, without: &[u16]) -> Result<(), String> {
+        let answers = (1..).zip([leader, other]).map(|(node, status)| {
+            (NodeId(node), format!("h{node}:1"), Ok(NodeStatus { node, ..status }))
         });
-        ClusterStatus::of_answers(vec![answers.collect()]).first
+        check_holders(&ClusterStatus::of_answers(vec![answers.collect()]).first, without)
     }
 
     #[test]
     fn member_that_has_lost_fewer_records_than_the_leader_blocks_the_abandonment() {
-        let holder = group([(0, 9), (4, 9)]);
-        let refusal = check_holders(&holder, &[]).unwrap_err();
+        let refusal = check_beside(member(1, 0, 0), member(1, 4, 4), &[]).unwrap_err();
         assert!(refusal.contains("`loggos transfer-leader --group 0 --to 2`"), "{refusal}");
         assert!(refusal.ends_with("add --without-nodes 2"), "{refusal}");
-        assert_eq!(check_holders(&holder, &[2]), Ok(()));
-        assert_eq!(check_holders(&group([(4, 9), (4, 9)]), &[]), Ok(()));
-        assert_eq!(check_holders(&group([(4, 9), (0, 9)]), &[]), Ok(()));
+        assert_eq!(check_beside(member(1, 0, 0), member(1, 4, 4), &[2]), Ok(()));
+        assert_eq!(check_beside(member(1, 4, 4), member(1, 4, 4), &[]), Ok(()));
+        assert_eq!(check_beside(member(1, 4, 4), member(1, 2, 2), &[]), Ok(()));
+    }
+
+    #[test]
+    fn lists_that_are_cut_off_are_not_compared() {
+        let with_copies = |count| member(DamageStatus::LOST_LISTED_MAX, 0, count);
+        let refusal = check_beside(with_copies(0), with_copies(40), &[]).unwrap_err();
+        assert!(refusal.contains("transfer-leader"), "{refusal}");
+        assert_eq!(check_beside(with_copies(40), with_copies(0), &[]), Ok(()));
+        let refusal = check_beside(with_copies(40), with_copies(30), &[]).unwrap_err();
+        assert!(refusal.contains("copy its directory"), "{refusal}");
     }
 }

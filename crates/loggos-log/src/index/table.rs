@@ -373,6 +373,12 @@ impl Index {
     /// When the slot is applied already.
     pub(crate) fn skip_through(&mut self, through: Slot, confirmed: &ConfirmedSlots) -> Vec<Slot> {
         assert!(through > self.applied, "a snapshot replaces only older slots");
+        // The footer of these slots may have to wait, and a later one drops them from `positions`.
+        for slot in self.dense_above(self.snapshot) {
+            if let Some(layout) = self.dense(slot).and_then(|found| found.entry.layout()) {
+                self.add_late(slot, &layout);
+            }
+        }
         let held = self.latest.range(self.applied.next()..=through);
         let held: Vec<(Slot, EntryRef)> = held.map(|(slot, entry)| (*slot, *entry)).collect();
         let mut kept = Vec::new();

@@ -14,7 +14,8 @@ use crate::summary::search::{MissingPage, find_pieces};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ReadTarget {
     Slot(Slot),
-    Position(LogId, Position),
+    /// The entry with this record, in the given slot or a later one.
+    Position(LogId, Position, Slot),
     /// As many of these records as one row of a record index lists. Without such a row, the whole
     /// slot that holds the first record is read. Copies below the given slot are ignored.
     Records(Span, Slot),

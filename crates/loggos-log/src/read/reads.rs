@@ -268,8 +268,8 @@ impl Reader {
         let (index, durable, footers) = (&shared.index, shared.durable, &self.footers);
         match target {
             ReadTarget::Slot(slot) => index.find_slot(slot, upto, durable, footers),
-            ReadTarget::Position(log, at) => {
-                index.find_position(log, at, Slot::NONE, upto, durable, footers)
+            ReadTarget::Position(log, at, floor) => {
+                index.find_position(log, at, floor, upto, durable, footers)
             }
             ReadTarget::Records(Span { log, first, .. }, floor) => {
                 index.find_position(log, first, floor, upto, durable, footers)

@@ -11,7 +11,7 @@ use loggos_base::rng::Rng;
 use loggos_base::{Ballot, Slot, SlotLayout};
 
 use super::fixture::{Fixture, Step, folder, options};
-use super::reading::read_slot;
+use super::reading::{assert_positions, read_slot};
 use super::toy_machine::apply_toy;
 use crate::{ConfirmedSlots, LateSlots, Log, LogRecovered};
 
@@ -141,6 +141,24 @@ fn covered_slots_are_found_after_crashes() {
         }
         assert_eq!(fixture.log().trimmed(), Slot(KEEP_FROM.0 - 1));
     }
+}
+
+/// The first segment has an entry for the missing slot 30, so its footer waits while later ones are
+/// written.
+#[test]
+fn records_from_before_a_snapshot_are_found_while_their_footer_waits() {
+    let mut fixture = lagging(1);
+    assert!(fixture.log().write_snapshot(SNAPSHOT, vec![7; 100], &ConfirmedSlots::new()));
+    fixture.play(&[Drain], u32::MAX);
+    fixture.log().skip_through(SNAPSHOT, &ConfirmedSlots::new());
+    fixture.model.applied = SNAPSHOT;
+    for slot in 53..60 {
+        fixture.append_slot(Slot(slot), 15_000);
+    }
+    fixture.play(&[Drain, Apply(10), Idle(1000)], u32::MAX);
+    assert!(fixture.log().stats().indexed_segments > 0);
+    assert!(fixture.model.layouts.range(..SNAPSHOT).any(|(_, layout)| !layout.spans.is_empty()));
+    assert_positions(&mut fixture);
 }
 
 /// The room for reordering grows with each fetched segment, and must not stop the next fetch.

@@ -430,7 +430,9 @@ impl Node {
                 let (to, slots) = ((from, StreamKind::Covered), (first, last.min(applied)));
                 self.log_reader.send_slots(to, slots, &self.log, &mut self.peers);
             }
-            other => self.snapshots.on_message(now, from, other, applied, &mut self.log),
+            other => {
+                self.snapshots.on_message(now, from, other, self.applier.machine(), &mut self.log)
+            }
         }
     }
 
@@ -485,7 +487,8 @@ impl Node {
         self.log.skip_through(slot, &state.confirmed);
         self.applier.install(state.machine, state.layouts);
         // Finding the gaps blocks, so only the survivors of a recovery do it.
-        let may_be_lost = self.other_survivors().is_some() || self.snapshots.backfill().has_gaps();
+        let may_be_lost =
+            self.other_survivors().is_some() || self.snapshots.backfill().gaps().is_some();
         let machine = self.applier.machine();
         let gaps = may_be_lost.then(|| Gaps::find_if_any(io, &mut self.log, machine));
         self.snapshots.set_gaps(gaps.flatten());
@@ -642,8 +645,8 @@ impl Node {
     /// Runs one step of segment compaction, after the turn's client batch.
     fn compact<I: Io>(&mut self, io: &mut I) {
         let (slot, stored) = (self.core.next_slot(), (&mut self.log, &mut self.log_reader));
-        let (machine, lost) = (self.applier.machine(), self.snapshots.backfill().lost());
-        if let Some(value) = self.proposer.compaction.advance(io, slot, machine, stored, lost) {
+        let (machine, backfill) = (self.applier.machine(), self.snapshots.backfill_mut());
+        if let Some(value) = self.proposer.compaction.advance(io, slot, machine, stored, backfill) {
             self.step(io.now(), Input::Propose(value));
         }
     }

@@ -16,7 +16,8 @@
 //!   have removed the originals of records whose copies it had yet to fetch.
 //! - If records are missing, it completes an upload that it had accepted, which may hold them.
 //! - A record is missing if its newest copy is. It is lost only if the disk has no older copy
-//!   either, or if a sweep could have changed that copy. The survivor restores the others.
+//!   either, or if a later sweep could have changed that copy. The survivor restores the others,
+//!   and brings back no record that compaction by key had removed.
 //! - The kept positions can be read. Exactly the lost records are marked, and the others that it
 //!   had applied have their content and their timestamp.
 //! - It ends the open transactions, and keeps the outcomes that it had applied.
@@ -183,7 +184,7 @@ pub(super) struct Survivor {
     pub tails: BTreeMap<LogId, Position>,
     runs: BTreeMap<LogId, Vec<KeptRun>>,
     /// All copies of records that were on its disk.
-    stored: Vec<Span>,
+    stored: Vec<(Slot, Span)>,
     /// The tier's version, if records were missing and the next upload had been accepted.
     needed_upload: Option<u64>,
     /// Whether the state that it had applied needed slots that it had removed.
@@ -251,14 +252,21 @@ impl Survivor {
         self.gaps.lost(self.lone.node().machine().logs()).collect()
     }
 
+    /// Whether the record was missing, so that it can only have come from an older copy.
+    fn restores(&self, log: LogId, position: u64) -> bool {
+        let logs = self.lone.node().machine().logs();
+        self.gaps.kept(logs).any(|(of, gap)| of == log && gap.contains(&position))
+    }
+
     /// Checks that a missing record counts as lost exactly if the disk had no usable copy of it.
     fn check_lost(&self) -> Result<(), String> {
         let (logs, lost) = (self.lone.node().machine().logs(), self.lost());
-        let stored = self.stored.iter().map(|span| (span.log, span.first.0..span.end().0));
+        let stored = self.stored.iter().map(|(slot, span)| {
+            (span.log, span.first.max(logs.unswept_from(span.log, *slot)).0..span.end().0)
+        });
         let stored = positions(&Vec::from_iter(stored));
         let mut expected = positions(&self.missing());
-        expected
-            .retain(|&(log, at)| logs.floor(log, at) > Slot::NONE || !stored.contains(&(log, at)));
+        expected.retain(|record| !stored.contains(record));
         if positions(&lost) != expected {
             return Err(format!("{lost:?} count as lost, but these have no copy: {expected:?}"));
         }
@@ -368,10 +376,11 @@ impl Survivor {
         let read = read.ok_or_else(|| format!("record {from} of log {log} cannot be read"))?;
         let lost = self.lost();
         // This client gets the same placeholders for gaps.
-        let horizon =
-            self.lone.node().machine().logs().cleanings().get(log).map_or(0, |of| of.horizon.0);
+        let cleaning = self.lone.node().machine().logs().cleanings().get(log);
+        let (cleaned, horizon) = cleaning.map_or((0, 0), |of| (of.cleaned().0, of.horizon.0));
         let may_be_removed =
             |at| at < horizon && (changelog::change(at).1 || changelog::is_replaced(at, horizon));
+        let is_cleaned_away = |at| at < cleaned && changelog::is_replaced(at, cleaned);
         for (position, found) in (from.0..self.tails[&log].0).zip(read) {
             let is_lost = lost.iter().any(|(of, gap)| *of == log && gap.contains(&position));
             let chosen = checker.record(log, Position(position));
@@ -386,6 +395,7 @@ impl Survivor {
                     is_lost || may_abort || may_be_removed(position)
                 }
                 _ if must_abort => false,
+                _ if self.restores(log, position) && is_cleaned_away(position) => false,
                 ReadRecord { content, timestamp_ms, .. } => {
                     !is_lost && content.map(|content| (content, timestamp_ms)) == chosen
                 }

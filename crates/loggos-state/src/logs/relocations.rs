@@ -3,7 +3,7 @@
 
 use std::ops::RangeInclusive;
 
-use loggos_base::{LogId, Slot, Span};
+use loggos_base::{LogId, Position, Slot, Span};
 
 use super::Logs;
 use crate::relocation::Relocation;
@@ -48,6 +48,11 @@ impl Logs {
     /// The records that segment compaction copies next, after those that it copied last.
     pub fn rest_of_lap(&self, log: LogId) -> Option<KeptRun> {
         self.run_to_copy(log, Runs::rest_of_lap)
+    }
+
+    /// The records to copy in order to reach the one at `position`.
+    pub fn run_up_to(&self, log: LogId, position: Position) -> Option<KeptRun> {
+        self.run_to_copy(log, |runs, sweep_slot| runs.holding(position, sweep_slot))
     }
 
     /// The records to copy in order to merge runs, if the log has many. `choice` selects where a

@@ -30,9 +30,12 @@ impl Logs {
         run.map_or(if is_erased { Slot::MAX } else { Slot::NONE }, |run| run.slot)
     }
 
-    /// The position from which all copies of a record are alike. Below it, an old copy may hold
-    /// records that have since been cleaned or erased.
-    pub fn unswept_from(&self, log: LogId) -> Position {
+    /// The position from which the copies in `slot` are like the newest ones. Below it, they may
+    /// hold records that a later sweep has cleaned or erased.
+    pub fn unswept_from(&self, log: LogId, slot: Slot) -> Position {
+        if slot > self.cleanings.sweep_slot(log) {
+            return Position(0);
+        }
         let horizon = self.cleanings.get(log).map_or(Position(0), |of| of.horizon);
         horizon.max(self.participant.erased(log))
     }

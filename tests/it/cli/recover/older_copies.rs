@@ -4,8 +4,9 @@
 use loggos_client::{LOST_HEADER, LogConfig, LogId, NewRecord, Position};
 
 use super::recover;
-use crate::harness::segments::{append, read_own, segment_numbers};
-use crate::harness::{Cluster, free_address, wait_for};
+use crate::harness::loop_disk::LoopDisk;
+use crate::harness::segments::{read_own, record, segment_numbers};
+use crate::harness::{Cluster, run, skip, stdout, wait_for};
 
 const FLAGS: [&str; 4] = ["--compaction-slack-bytes", "0", "--held-bytes", "0"];
 const WITNESS: usize = 2;
@@ -30,14 +31,19 @@ fn records(cluster: &Cluster, index: usize, log: LogId) -> Option<Vec<String>> {
     (0..RECORDS).map(read).collect()
 }
 
-/// Loses both voters. The witness has the newest state, but not the slots with the copies.
-/// The first log has one more record, which no survivor ever held.
-fn disaster(learners: &[usize]) -> Disaster {
+/// Starts two voters, the witness and these learners. The holder's directory may be on `disk`.
+fn members(learners: &[usize], disk: Option<&LoopDisk>) -> Cluster {
     let mut cluster = Cluster::formatted_with(2, &["--segment-bytes", "4194304"]);
     (0..2).for_each(|index| cluster.start_node_with(index, &FLAGS));
+    let targets = cluster.targets();
     for role in ["witness"].into_iter().chain(learners.iter().map(|_| "learner")) {
-        let address = free_address();
-        let index = cluster.format_newcomer(address.clone());
+        let index = cluster.add_node();
+        let node = &mut cluster.nodes[index];
+        if let Some(disk) = disk.filter(|_| index == HOLDER) {
+            node.data = disk.mount().join("node");
+        }
+        let (path, address) = (node.data.to_str().unwrap(), node.address.clone());
+        stdout(&run(&["format", "--data", path, "--join", &targets, "--address", &address]));
         cluster.start_node_with(index, &FLAGS);
         cluster.command(&format!("member add {}={address} --{role}", index + 1)).unwrap();
     }
@@ -45,29 +51,61 @@ fn disaster(learners: &[usize]) -> Disaster {
         cluster.store_chosen_watermark();
         cluster.kill_node(IGNORANT);
     }
+    cluster
+}
+
+fn create_logs(cluster: &Cluster, count: usize) -> Vec<LogId> {
     let client = cluster.client();
     let create = |number| client.create_log(&LogConfig::named(&format!("kept-{number}"))).unwrap();
-    let logs = Vec::from_iter((0..5).map(create));
+    (0..count).map(create).collect()
+}
+
+fn append_megabytes(cluster: &Cluster, count: u64) -> Position {
+    let client = cluster.client();
+    (0..count).map(|number| client.append(&[record(number)]).unwrap().first).last().unwrap()
+}
+
+/// Stops the holder once it has the records so far, and the witness with it.
+fn stop_survivors(cluster: &mut Cluster) {
+    let written = cluster.client().status().unwrap().chosen;
+    // These show the holder that the records are chosen, and fill their segment.
+    append_megabytes(cluster, 5);
+    wait_for("the holder has written them", || {
+        cluster.nodes[HOLDER].status().filter(|of| of.durable.min(of.applied) > written)
+    });
+    [HOLDER, WITNESS].into_iter().for_each(|index| cluster.kill_node(index));
+}
+
+/// Five small logs, of which the last was compacted by key while the holder was running. The first
+/// has one more record, which no survivor ever held.
+fn disaster(learners: &[usize]) -> Disaster {
+    let mut cluster = members(learners, None);
+    let (client, logs) = (cluster.client(), create_logs(&cluster, 5));
     for round in 0..RECORDS {
         for log in &logs {
-            let record = NewRecord::new(format!("{round} of {log}")).with_key(vec![round as u8]);
+            let record =
+                NewRecord::new(format!("{round} of {log}")).with_key(vec![round as u8 / 2]);
             client.of_log(*log).append(&[record]).unwrap();
         }
     }
-    // These fill the segment of the originals, and show the holder that the originals are chosen.
-    append(&cluster, 0..10);
-    let written = client.status().unwrap().chosen;
-    wait_for("the holder has written them", || {
-        cluster.nodes[HOLDER].status().filter(|of| of.durable.min(of.applied) >= written)
+    cluster.command("log set kept-4 --compact --compaction-lag-min 0").unwrap();
+    wait_for("the first record has been replaced", || {
+        records(&cluster, HOLDER, logs[4]).filter(|records| records[0] == records[1])
     });
     let expected = logs.iter().map(|log| records(&cluster, HOLDER, *log).unwrap()).collect();
-    [HOLDER, WITNESS].into_iter().for_each(|index| cluster.kill_node(index));
+    stop_survivors(&mut cluster);
     client.of_log(logs[0]).append(&["only the voters had this"]).unwrap();
-    let last = client.status().unwrap().chosen;
+    lose_voters(&mut cluster, learners);
+    Disaster { cluster, logs, expected }
+}
 
-    append(&cluster, 10..50);
-    client.trim(Position(50), None).unwrap();
+/// Loses both voters, and recovers the others. The witness has the newest state, but not the slots
+/// to which compaction has moved the records.
+fn lose_voters(cluster: &mut Cluster, learners: &[usize]) {
+    let client = cluster.client();
+    let last = client.status().unwrap().chosen;
     wait_for("compaction has moved the records", || {
+        client.trim(append_megabytes(cluster, 10).plus(1), None).unwrap();
         let has_moved =
             |index: usize| cluster.nodes[index].status().is_some_and(|of| of.trimmed > last);
         (0..2).all(has_moved).then_some(())
@@ -85,10 +123,9 @@ fn disaster(learners: &[usize]) -> Disaster {
     let survivors = [WITNESS].iter().chain(learners).map(|index| (index + 1).to_string());
     let flags =
         format!("--abandon-members 1,2 --survivors {}", Vec::from_iter(survivors).join(","));
-    let report = recover(&cluster, WITNESS, &flags).unwrap();
+    let report = recover(cluster, WITNESS, &flags).unwrap();
     let flags = format!("{flags} --cluster-id {}", report["cluster_id"].as_str().unwrap());
-    learners.iter().for_each(|index| _ = recover(&cluster, *index, &flags).unwrap());
-    Disaster { cluster, logs, expected }
+    learners.iter().for_each(|index| _ = recover(cluster, *index, &flags).unwrap());
 }
 
 impl Disaster {
@@ -130,7 +167,7 @@ fn learner_beside_a_witness_keeps_its_records_across_a_restart() {
     cluster.kill_node(HOLDER);
     cluster.start_node_with(HOLDER, &FLAGS);
     // New checkpoints would free the originals if nothing kept them.
-    append(cluster, 50..80);
+    append_megabytes(cluster, 30);
 
     disaster.cluster.command(&disaster.abandon_command()).unwrap();
     disaster.check_restored(HOLDER);
@@ -149,4 +186,32 @@ fn survivor_with_older_copies_takes_the_lead_to_restore_them() {
 
     disaster.cluster.command(&disaster.abandon_command()).unwrap();
     [HOLDER, IGNORANT].into_iter().for_each(|index| disaster.check_restored(index));
+}
+
+/// The logs share every segment, so restoring them one after another would free nothing.
+#[test]
+fn records_are_restored_on_a_disk_that_cannot_hold_them_twice() {
+    const ROUNDS: u8 = 30;
+    let disk = match LoopDisk::new(150 << 20) {
+        Ok(disk) => disk,
+        Err(why) => return skip(&format!("this host permits no small file systems ({why})")),
+    };
+    let mut cluster = members(&[HOLDER], Some(&disk));
+    let (client, logs) = (cluster.client(), create_logs(&cluster, 20));
+    let body = |round: u8| vec![round; 100_000];
+    for round in 0..ROUNDS {
+        logs.iter().for_each(|log| _ = client.of_log(*log).append(&[body(round)]).unwrap());
+    }
+    stop_survivors(&mut cluster);
+    lose_voters(&mut cluster, &[HOLDER]);
+    [WITNESS, HOLDER].into_iter().for_each(|index| cluster.start_node_with(index, &FLAGS));
+    cluster.nodes[HOLDER].wait_for_log("a snapshot is installed");
+
+    wait_for("the records are restored", || {
+        cluster.nodes[HOLDER].status().filter(|of| of.snapshot.is_none() && !of.disk_full)
+    });
+    for (log, round) in logs.iter().flat_map(|log| (0..ROUNDS).map(move |round| (*log, round))) {
+        let read = read_own(&cluster, HOLDER, log, round.into()).unwrap();
+        assert!(*read.iter().next().unwrap().bytes == body(round), "record {round} of {log}");
+    }
 }

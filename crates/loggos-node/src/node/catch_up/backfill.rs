@@ -14,7 +14,7 @@ use loggos_base::limits::MIB;
 use loggos_base::{Ballot, Batch, Instant, NodeId, Slot, SlotLayout};
 use loggos_log::{AppendId, Entry, Log, decode_layout, layout_bytes_max};
 use loggos_paxos::{FetchTimer, Message, SnapshotMessage};
-use loggos_state::{Logs, stated_counts};
+use loggos_state::{Logs, StateMachine, stated_counts};
 use tracing::{debug, info};
 
 use super::gaps::{Gaps, Restorable};
@@ -72,6 +72,8 @@ pub(crate) struct Backfill {
     /// The records in the missing slots, if the members that had them may be gone.
     gaps: Option<Gaps>,
     review_at: Instant,
+    /// Whether the last review found that another member has all the missing records.
+    is_spared: bool,
     /// What the last review found, if no member has the missing slots.
     restorable: Option<Restorable>,
 }
@@ -94,6 +96,7 @@ impl Backfill {
             is_exhausted: false,
             gaps,
             review_at: Instant::default(),
+            is_spared: false,
             restorable: None,
         }
     }
@@ -112,8 +115,17 @@ impl Backfill {
         self.gaps.iter_mut().for_each(|gaps| gaps.note_applied(layout));
     }
 
-    pub(crate) fn has_gaps(&self) -> bool {
-        self.gaps.is_some()
+    pub(crate) fn gaps(&self) -> Option<&Gaps> {
+        self.gaps.as_ref()
+    }
+
+    pub(crate) fn gaps_mut(&mut self) -> Option<&mut Gaps> {
+        self.gaps.as_mut()
+    }
+
+    /// Whether older copies, on this member or another, may be all that is left of some records.
+    pub(crate) fn may_need_older_copies(&self) -> bool {
+        self.gaps.is_some() && !self.is_spared
     }
 
     /// The first slot that holds an older copy of a missing record.
@@ -131,8 +143,9 @@ impl Backfill {
 
     /// Updates which older copies are kept. None is kept for a gap up to slot `spared_through`.
     pub(crate) fn review(&mut self, now: Instant, spared_through: Slot, logs: &Logs, log: &Log) {
+        self.is_spared = self.gaps.as_ref().is_some_and(|gaps| gaps.last_slot() <= spared_through);
         match &mut self.gaps {
-            Some(gaps) if gaps.last_slot() <= spared_through => gaps.forget_older_copies(),
+            Some(gaps) if self.is_spared => gaps.forget_older_copies(),
             Some(gaps) => gaps.review(logs, log),
             None => {}
         }
@@ -142,7 +155,7 @@ impl Backfill {
 
     /// Replaces the gaps after a snapshot. The peers have yet to be asked for the new ones.
     pub(crate) fn set_gaps(&mut self, gaps: Option<Gaps>) {
-        (self.gaps, self.is_exhausted) = (gaps, false);
+        (self.gaps, self.is_exhausted, self.is_spared) = (gaps, false, false);
     }
 
     /// Whether slots have been asked for, or are being written.
@@ -186,6 +199,9 @@ impl Backfill {
                 self.attempts += 1;
                 if self.attempts >= ATTEMPTS_MIN.max(peers.count()) {
                     (self.attempts, self.from, self.asked) = (0, first.next(), None);
+                    // Nothing is restored or abandoned until every slot has been refused.
+                    let must_hurry = !self.is_exhausted && !self.has_silent_peer;
+                    self.pause_until = (must_hurry && self.may_need_older_copies()).then_some(now);
                     return log.note_unavailable(first);
                 }
             }
@@ -221,13 +237,13 @@ impl Backfill {
         self.layout.as_ref().filter(|(of, _)| *of == slot).map(|(_, layout)| layout.clone())
     }
 
-    /// Appends a fetched slot to the log. `applied` is the last applied slot.
+    /// Appends a fetched slot to the log.
     pub(crate) fn on_slot(
         &mut self,
         now: Instant,
         (slot, ballot): (Slot, Ballot),
         value: &Batch,
-        applied: Slot,
+        machine: &StateMachine,
         log: &mut Log,
     ) {
         let Some((_, layout)) = self.layout.take().filter(|(of, _)| *of == slot) else { return };
@@ -249,13 +265,14 @@ impl Backfill {
         }
         let (commands, logs) = stated_counts(value.value());
         let layout_bytes_max = layout_bytes_max(commands, logs);
-        let entry = Entry { slot, ballot, chosen: applied, batch: value, layout_bytes_max };
+        let chosen = machine.applied();
+        let entry = Entry { slot, ballot, chosen, batch: value, layout_bytes_max };
         match log.append_missing(entry, layout.clone()) {
             Ok(append) => self.unwritten = Some(append),
             // The slot was requested twice.
             Err(why) => return debug!(%slot, %why, "dropping a slot"),
         }
-        self.gaps.iter_mut().for_each(|gaps| gaps.note_fetched(slot, &layout, log));
+        self.gaps.iter_mut().for_each(|gaps| gaps.note_fetched(slot, &layout, log, machine.logs()));
         self.fetched += 1;
         self.attempts = 0;
         self.typical_bytes = value.memory_size();

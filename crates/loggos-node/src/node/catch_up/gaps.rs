@@ -9,6 +9,7 @@
 //! A record is missing if its newest copy is. It is *lost* only if the replica has no older copy
 //! either ([`OlderCopies`]). Segment compaction restores the others without asking an operator.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::ops::Range;
 
@@ -18,7 +19,7 @@ use loggos_log::{LayoutLookup, Log, LogError};
 use loggos_state::{KeptRun, Logs, StateMachine};
 use tracing::warn;
 
-use super::older_copies::OlderCopies;
+use super::older_copies::{OlderCopies, Stretch};
 
 /// What a replica could do for its missing records if it led.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -41,10 +42,11 @@ pub struct Gaps {
     /// The missing ranges of records of each log, sorted by position.
     by_log: BTreeMap<LogId, Vec<KeptRun>>,
     older: OlderCopies,
-    /// The first slot of the older copies. This and `restorable` may be out of date until the next
-    /// [`Gaps::review`].
+    /// The first slot of the older copies. This and the fields below may be out of date until the
+    /// next [`Gaps::review`].
     keep_from: Option<Slot>,
     restorable: Restorable,
+    restorable_records: u64,
 }
 
 impl Gaps {
@@ -64,7 +66,7 @@ impl Gaps {
         let removed = log.removed_through();
         log.visit_layouts(storage, &mut |slot, layout| {
             if slot > removed {
-                gaps.note_held(slot, layout);
+                gaps.note_held(slot, layout, logs);
             }
         })?;
         gaps.review(logs, log);
@@ -73,7 +75,7 @@ impl Gaps {
 
     fn new(last_slot: Slot, by_log: BTreeMap<LogId, Vec<KeptRun>>) -> Gaps {
         let (older, restorable) = Default::default();
-        Gaps { last_slot, by_log, older, keep_from: None, restorable }
+        Gaps { last_slot, by_log, older, keep_from: None, restorable, restorable_records: 0 }
     }
 
     /// Like [`Gaps::find`], but returns `None` if no needed slot is missing, or after an error.
@@ -100,6 +102,12 @@ impl Gaps {
         self.restorable
     }
 
+    /// The number of missing records that have older copies, if any do, and that of all of them.
+    pub(crate) fn older_copy_counts(&self, logs: &Logs) -> Option<(u64, u64)> {
+        let missing = || self.kept(logs).map(|(_, gap)| gap.end - gap.start).sum();
+        (self.restorable_records > 0).then(|| (self.restorable_records, missing()))
+    }
+
     /// Forgets the older copies that are no longer needed, or that `log` can no longer read.
     pub(crate) fn review(&mut self, logs: &Logs, log: &Log) {
         for slot in log.damaged_slots() {
@@ -111,12 +119,14 @@ impl Gaps {
         }
         self.older.retain(|id, stretch| {
             stretch.first_slot > log.removed_through()
-                && restorable_from(logs, id).is_some_and(|from| from < stretch.end)
+                && usable_part(logs, id, Position(0), stretch).is_some()
         });
+        let usable = self.older.iter().filter_map(|(id, at, of)| usable_part(logs, id, at, &of));
+        self.restorable_records = usable.map(|part| part.end.0 - part.start.0).sum();
         self.keep_from = self.older.first_slot();
         let begins_with_copy = |id: &LogId| {
             let first = self.kept_of(logs, *id).next();
-            first.is_some_and(|gap| self.has_older_copy(logs, *id, gap.start))
+            first.is_some_and(|gap| self.older_copy(logs, *id, gap.start).is_some())
         };
         self.restorable = match self.keep_from {
             None => Restorable::Nothing,
@@ -127,24 +137,32 @@ impl Gaps {
 
     /// Gives up the older copies, so that their segments can be removed.
     pub(crate) fn forget_older_copies(&mut self) {
-        (self.older, self.keep_from, self.restorable) = Default::default();
+        *self = Gaps::new(self.last_slot, std::mem::take(&mut self.by_log));
     }
 
     /// Updates the gaps after a missing slot has been appended to `log`.
-    pub(crate) fn note_fetched(&mut self, slot: Slot, layout: &SlotLayout, log: &Log) {
+    pub(crate) fn note_fetched(&mut self, slot: Slot, layout: &SlotLayout, log: &Log, logs: &Logs) {
         self.last_slot = self.last_slot.min(log.trimmed());
-        self.note_held(slot, layout);
+        self.note_held(slot, layout, logs);
+    }
+
+    /// Notes that the older copy of the record before `next` was read from `slot`.
+    pub(crate) fn note_read(&mut self, log: LogId, next: Position, slot: Slot) {
+        self.older.note_read(log, next, slot);
     }
 
     /// Closes the gaps that a slot in the log fills. Only the newest copy of a record counts,
     /// because the scan of segment compaction finds no other. The rest are noted as older copies.
-    fn note_held(&mut self, slot: Slot, layout: &SlotLayout) {
+    fn note_held(&mut self, slot: Slot, layout: &SlotLayout, logs: &Logs) {
         self.close(layout, |gap| gap.is_original != layout.is_relocated() && gap.slot <= slot);
         for span in &layout.spans {
             let gaps = self.by_log.get(&span.log).into_iter().flatten();
-            for positions in gaps.filter_map(|gap| overlap(gap, span)) {
-                self.older.insert(span.log, positions, slot);
-                self.keep_from = Some(self.keep_from.map_or(slot, |first| first.min(slot)));
+            for Range { start, end } in gaps.filter_map(|gap| overlap(gap, span)) {
+                let start = start.max(logs.unswept_from(span.log, slot));
+                if start < end {
+                    self.older.insert(span.log, start..end, slot);
+                    self.keep_from = Some(self.keep_from.map_or(slot, |first| first.min(slot)));
+                }
             }
         }
     }
@@ -213,22 +231,53 @@ impl Gaps {
         log: LogId,
         gap: Range<Position>,
     ) -> impl Iterator<Item = Range<Position>> {
-        let usable = restorable_from(logs, log).unwrap_or(gap.end).clamp(gap.start, gap.end);
-        let mut rest = self.older.absent(log, usable..gap.end).peekable();
-        let front_end = rest.next_if(|lost| lost.start == usable).map_or(usable, |lost| lost.end);
-        Some(gap.start..front_end).filter(|front| !front.is_empty()).into_iter().chain(rest)
+        let Range { start: mut next, end } = gap;
+        let stretches = self.older.overlapping(log, next..end);
+        let held = stretches.filter_map(move |(first, of)| usable_part(logs, log, first, &of));
+        held.chain(std::iter::once(end..end)).filter_map(move |held| {
+            let lost = std::mem::replace(&mut next, held.end)..held.start.min(end);
+            (!lost.is_empty()).then_some(lost)
+        })
     }
 
-    /// Whether this record is missing, but can be restored from an older copy.
-    pub(crate) fn has_older_copy(&self, logs: &Logs, log: LogId, position: Position) -> bool {
-        self.older.holds(log, position)
-            && restorable_from(logs, log).is_some_and(|from| from <= position)
+    /// If this record is missing but can be restored, a lower bound on the slot of its older copy.
+    pub(crate) fn older_copy(&self, logs: &Logs, log: LogId, position: Position) -> Option<Slot> {
+        let (first, stretch) = self.older.overlapping(log, position..position.plus(1)).next()?;
+        usable_part(logs, log, first, &stretch)?.contains(&position).then_some(stretch.first_slot)
+    }
+
+    /// The runs to copy in order to free the oldest segment that is kept only for its older copies.
+    /// Runs that begin with a lost record are left out.
+    pub(crate) fn runs_to_restore(
+        &self,
+        machine: &StateMachine,
+        log: &Log,
+    ) -> BTreeMap<LogId, KeptRun> {
+        let (logs, first_needed) = (machine.logs(), machine.first_needed_slot());
+        let unneeded = self.older.iter().filter(|(_, _, of)| of.first_slot < first_needed);
+        let mut runs = Vec::from_iter(unneeded.filter_map(|(id, first, stretch)| {
+            let run = logs.run_up_to(id, usable_part(logs, id, first, &stretch)?.start)?;
+            let is_held = self.end_of(id, run.first).is_none();
+            let can_begin = is_held || self.older_copy(logs, id, run.first).is_some();
+            can_begin.then_some((stretch.first_slot, id, run))
+        }));
+        // The oldest run of a log comes last, and so replaces its others.
+        runs.sort_by_key(|(slot, ..)| Reverse(*slot));
+        let last = runs.last().map(|(slot, ..)| log.segment_end_from(*slot));
+        let oldest = runs.into_iter().filter(|(slot, ..)| Some(*slot) <= last);
+        oldest.map(|(_, id, run)| (id, run)).collect()
     }
 }
 
-/// The first local position whose older copies may stand in for the newest.
-fn restorable_from(logs: &Logs, log: LogId) -> Option<Position> {
-    Some(logs.first_local(log)?.max(logs.unswept_from(log)))
+/// The records of a stretch that are still local, and whose copies may stand in for the newest.
+fn usable_part(
+    logs: &Logs,
+    log: LogId,
+    first: Position,
+    stretch: &Stretch,
+) -> Option<Range<Position>> {
+    let from = logs.first_local(log)?.max(logs.unswept_from(log, stretch.first_slot));
+    Some(first.max(from)..stretch.end).filter(|part| !part.is_empty())
 }
 
 fn overlap(gap: &KeptRun, span: &Span) -> Option<Range<Position>> {
@@ -249,22 +298,23 @@ mod tests {
         };
         let runs = vec![run(0, 10, 50, false), run(10, 40, 20, true)];
         let mut gaps = Gaps::new(Slot(60), BTreeMap::from([(LogId(0), runs)]));
+        let machine = StateMachine::new();
         let original = |first, records| SlotLayout::simple(Position(first), records);
         let copy = |first, records| SlotLayout {
             timestamp_ms: SlotLayout::RELOCATED,
             ..original(first, records)
         };
-        gaps.note_held(Slot(20), &original(5, 10));
-        gaps.note_held(Slot(30), &original(25, 5));
-        gaps.note_held(Slot(40), &copy(0, 10));
-        gaps.note_held(Slot(50), &copy(0, 4));
+        gaps.note_held(Slot(20), &original(5, 10), machine.logs());
+        gaps.note_held(Slot(30), &original(25, 5), machine.logs());
+        gaps.note_held(Slot(40), &copy(0, 10), machine.logs());
+        gaps.note_held(Slot(50), &copy(0, 4), machine.logs());
         let left = [run(4, 10, 50, false), run(15, 25, 20, true), run(30, 40, 20, true)];
         assert_eq!(gaps.by_log[&LogId(0)], left);
         let ends =
             [3, 4, 10, 24, 25].map(|at| gaps.end_of(LogId(0), Position(at)).map(|end| end.0));
         assert_eq!(ends, [None, Some(10), None, Some(25), None]);
         let older = |gaps: &Gaps| {
-            Vec::from_iter((0..40).filter(|at| gaps.older.holds(LogId(0), Position(*at))))
+            Vec::from_iter(gaps.older.iter().flat_map(|(_, first, of)| first.0..of.end.0))
         };
         assert_eq!((older(&gaps), gaps.keep_from()), (Vec::from_iter(4..10), Some(Slot(20))));
 

@@ -229,16 +229,17 @@ impl LogReader {
         log.read_slot(io, handle, slot).inspect_err(|_| self.abort(handle))
     }
 
-    /// Like [`LogReader::read_own`], for the newest slot in the log that holds a given record.
+    /// Like [`LogReader::read_own`], for a slot from `floor` on that holds a given record.
     pub(crate) fn read_own_record<I: Io>(
         &mut self,
         io: &mut I,
         log: &mut Log,
-        (id, position): (LogId, Position),
+        (id, position, floor): (LogId, Position, Slot),
     ) -> Result<(), NotStored> {
         let handle = self.begin(Reader::Own);
         self.own = Some((handle, None));
-        log.read_position(io, handle, id, position).inspect_err(|_| self.abort(handle))
+        log.read_position_since(io, handle, (id, position), floor)
+            .inspect_err(|_| self.abort(handle))
     }
 
     /// Takes the result of [`LogReader::read_own`], if it is ready.

@@ -9,7 +9,7 @@ use std::ops::Range;
 
 use loggos_base::{LogId, Position, Slot};
 
-/// The number of spans that share one entry. A higher limit saves memory, but frees restored
+/// The number of spans that share one entry. A higher limit saves memory, but a trim frees the
 /// segments later.
 const SPANS_PER_STRETCH_MAX: u16 = 256;
 
@@ -23,16 +23,23 @@ pub(super) struct Stretch {
     spans: u16,
 }
 
-/// Stretches that do not overlap, by log and first position.
 #[derive(Debug, Default)]
-pub(super) struct OlderCopies(BTreeMap<(LogId, Position), Stretch>);
+pub(super) struct OlderCopies {
+    /// They do not overlap, and are sorted by log and first position.
+    stretches: BTreeMap<(LogId, Position), Stretch>,
+    /// Whether a copy may have taken the place of a newer one, which a read would find instead.
+    is_reordered: bool,
+}
 
 impl OlderCopies {
     /// Notes that `slot` holds these records.
     pub(super) fn insert(&mut self, log: LogId, positions: Range<Position>, slot: Slot) {
+        if self.overlapping(log, positions.clone()).any(|(_, other)| other.last_slot > slot) {
+            self.is_reordered = true;
+        }
         self.remove(log, positions.clone());
         let Range { start, end } = positions;
-        match self.0.range_mut((log, Position(0))..(log, start)).next_back() {
+        match self.stretches.range_mut((log, Position(0))..(log, start)).next_back() {
             Some((_, before))
                 if before.end == start
                     && before.last_slot <= slot
@@ -42,59 +49,57 @@ impl OlderCopies {
             }
             _ => {
                 let stretch = Stretch { end, first_slot: slot, last_slot: slot, spans: 1 };
-                self.0.insert((log, start), stretch);
+                self.stretches.insert((log, start), stretch);
             }
         }
     }
 
     pub(super) fn remove(&mut self, log: LogId, positions: Range<Position>) {
         for (first, stretch) in Vec::from_iter(self.overlapping(log, positions.clone())) {
-            self.0.remove(&(log, first));
+            self.stretches.remove(&(log, first));
             if first < positions.start {
-                self.0.insert((log, first), Stretch { end: positions.start, ..stretch });
+                self.stretches.insert((log, first), Stretch { end: positions.start, ..stretch });
             }
             if positions.end < stretch.end {
-                self.0.insert((log, positions.end), stretch);
+                self.stretches.insert((log, positions.end), stretch);
             }
         }
     }
 
+    /// Notes that a read has found the record before `next` in `slot`. The rest of its stretch then
+    /// needs no earlier slot.
+    pub(super) fn note_read(&mut self, log: LogId, next: Position, slot: Slot) {
+        let before = self.stretches.range_mut((log, Position(0))..(log, next)).next_back();
+        if let Some((_, before)) = before.filter(|(_, of)| next < of.end && !self.is_reordered) {
+            let rest = Stretch { first_slot: before.first_slot.max(slot), ..*before };
+            before.end = next;
+            self.stretches.insert((log, next), rest);
+        }
+    }
+
     pub(super) fn retain(&mut self, mut keeps: impl FnMut(LogId, &Stretch) -> bool) {
-        self.0.retain(|(log, _), stretch| keeps(*log, stretch));
+        self.stretches.retain(|(log, _), stretch| keeps(*log, stretch));
+    }
+
+    /// Every stretch, with its log and its first position.
+    pub(super) fn iter(&self) -> impl Iterator<Item = (LogId, Position, Stretch)> {
+        self.stretches.iter().map(|((log, first), stretch)| (*log, *first, *stretch))
     }
 
     /// The lowest slot that holds one of the copies.
     pub(super) fn first_slot(&self) -> Option<Slot> {
-        self.0.values().map(|stretch| stretch.first_slot).min()
-    }
-
-    /// The parts of `positions` that have no copy, in order.
-    pub(super) fn absent(
-        &self,
-        log: LogId,
-        positions: Range<Position>,
-    ) -> impl Iterator<Item = Range<Position>> {
-        let Range { start: mut next, end } = positions;
-        let held = self.overlapping(log, next..end).map(|(first, stretch)| first..stretch.end);
-        held.chain(std::iter::once(end..end)).filter_map(move |held| {
-            let absent = std::mem::replace(&mut next, held.end)..held.start;
-            (!absent.is_empty()).then_some(absent)
-        })
-    }
-
-    pub(super) fn holds(&self, log: LogId, position: Position) -> bool {
-        self.overlapping(log, position..position.plus(1)).next().is_some()
+        self.stretches.values().map(|stretch| stretch.first_slot).min()
     }
 
     /// The stretches that hold any of these positions, each with its first position.
-    fn overlapping(
+    pub(super) fn overlapping(
         &self,
         log: LogId,
         Range { start, end }: Range<Position>,
     ) -> impl Iterator<Item = (Position, Stretch)> {
-        let before = self.0.range((log, Position(0))..(log, start)).next_back();
+        let before = self.stretches.range((log, Position(0))..(log, start)).next_back();
         let before = before.filter(|(_, stretch)| start < stretch.end.min(end));
-        let within = self.0.range((log, start)..(log, end));
+        let within = self.stretches.range((log, start)..(log, end));
         before.into_iter().chain(within).map(|((_, first), stretch)| (*first, *stretch))
     }
 }
@@ -121,10 +126,10 @@ mod tests {
                 copies.insert(log, positions, slot);
                 model.extend(drawn.map(|at| ((log, at), slot)));
             }
-            let asked = first / 2..first + 5;
-            let absent = copies.absent(log, Position(asked.start)..Position(asked.end));
-            let absent = absent.flat_map(|part| part.start.0..part.end.0);
-            assert!(absent.eq(asked.filter(|at| !model.contains_key(&(log, *at)))));
+            let held = copies.iter().flat_map(|(log, first, stretch)| {
+                (first.0..stretch.end.0).map(move |at| (log, at))
+            });
+            assert!(held.eq(model.keys().copied()));
             for ((log, at), slot) in &model {
                 let at = Position(*at);
                 let (_, stretch) = copies.overlapping(*log, at..at.plus(1)).next().unwrap();
@@ -137,9 +142,23 @@ mod tests {
     fn first_slot_rises_as_a_long_log_is_restored() {
         let (log, mut copies) = (LogId(3), OlderCopies::default());
         (0..1000).for_each(|at| copies.insert(log, Position(at)..Position(at + 1), Slot(at + 1)));
-        assert_eq!((copies.0.len(), copies.first_slot()), (4, Some(Slot(1))));
+        assert_eq!((copies.stretches.len(), copies.first_slot()), (4, Some(Slot(1))));
         copies.remove(log, Position(0)..Position(600));
         assert_eq!(copies.first_slot(), Some(Slot(513)));
-        assert!(copies.holds(log, Position(600)) && !copies.holds(log, Position(599)));
+
+        copies.note_read(log, Position(700), Slot(700));
+        assert_eq!(copies.first_slot(), Some(Slot(513)), "the new copies are not chosen yet");
+        copies.remove(log, Position(600)..Position(700));
+        assert_eq!(copies.first_slot(), Some(Slot(700)));
+    }
+
+    #[test]
+    fn read_of_a_newer_copy_frees_no_slot_of_the_originals() {
+        let (log, mut copies) = (LogId(3), OlderCopies::default());
+        copies.insert(log, Position(0)..Position(1), Slot(5));
+        (0..9).for_each(|at| copies.insert(log, Position(at)..Position(at + 1), Slot(at + 1)));
+        copies.note_read(log, Position(1), Slot(5));
+        copies.remove(log, Position(0)..Position(1));
+        assert_eq!(copies.first_slot(), Some(Slot(1)));
     }
 }

@@ -24,6 +24,7 @@ use std::time::Duration;
 use loggos_base::{Batch, Founding, Instant, NodeId, Slot, SlotLayout};
 use loggos_log::{AppendId, CHECKPOINT_STATE_BYTES_MAX, Log};
 use loggos_paxos::{AcceptedSlot, Message, SnapshotMessage};
+use loggos_state::StateMachine;
 use tracing::{info, warn};
 
 use super::backfill::Backfill;
@@ -216,15 +217,16 @@ impl Snapshots {
 
     // ---- receiving --------------------------------------------------------------------------
 
-    /// Handles a peer's chunk request or snapshot data. `applied` is the last applied slot.
+    /// Handles a peer's chunk request or snapshot data.
     pub(crate) fn on_message(
         &mut self,
         now: Instant,
         from: NodeId,
         message: SnapshotMessage<Batch>,
-        applied: Slot,
+        machine: &StateMachine,
         log: &mut Log,
     ) {
+        let applied = machine.applied();
         match message {
             SnapshotMessage::Fetch { slot, offset } => {
                 self.requests.retain(|(node, ..)| *node != from);
@@ -246,7 +248,7 @@ impl Snapshots {
                 {
                     state.on_slot((now, self.answer_timeout), slot, (value.checksum(), layout));
                 }
-                self.backfill.on_slot(now, (slot, ballot), &value, applied, log);
+                self.backfill.on_slot(now, (slot, ballot), &value, machine, log);
             }
             _ => {}
         }

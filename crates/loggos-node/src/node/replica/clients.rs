@@ -239,11 +239,11 @@ impl Node {
     ///
     /// # Errors
     /// As [`Node::find_gaps`].
-    pub fn stored_spans<I: Io>(&mut self, io: &mut I) -> Result<Vec<Span>, LogError> {
+    pub fn stored_spans<I: Io>(&mut self, io: &mut I) -> Result<Vec<(Slot, Span)>, LogError> {
         let (mut spans, removed) = (Vec::new(), self.log.removed_through());
         self.log.visit_layouts(io, &mut |slot, layout| {
             if slot > removed {
-                spans.extend(layout.spans.iter().copied());
+                spans.extend(layout.spans.iter().map(|span| (slot, *span)));
             }
         })?;
         Ok(spans)

@@ -20,9 +20,6 @@ use crate::wire::status::{
     StateStatus,
 };
 
-/// The status stops listing lost slots after this many ranges of records.
-const LOST_LISTED_MAX: usize = 256;
-
 /// A view of the parts that the status and the counters are collected from.
 pub struct NodeReport<'a> {
     pub(super) options: &'a NodeOptions,
@@ -94,6 +91,7 @@ impl NodeReport<'_> {
                 .chain(
                     self.proposer.compaction.cleaning_shortage(self.log, core.role == Role::Leader),
                 )
+                .chain(self.older_copies())
                 .collect(),
             key_spaces: machine.keys().largest(),
             etcd_url: self.options.etcd_url.clone(),
@@ -198,7 +196,7 @@ impl NodeReport<'_> {
         for (slot, layout) in
             self.log.unavailable().range(self.applier.machine().first_needed_slot()..)
         {
-            if lost.len() >= LOST_LISTED_MAX {
+            if lost.len() >= DamageStatus::LOST_LISTED_MAX {
                 break;
             }
             lost.extend(layout.spans.iter().filter_map(|span| {
@@ -214,14 +212,22 @@ impl NodeReport<'_> {
         }
         if let Some(gaps) = self.snapshots.backfill().lost() {
             let (slot, logs) = (gaps.last_slot().0, self.applier.machine().logs());
-            lost.extend(gaps.lost(logs).take(LOST_LISTED_MAX).filter_map(|(log, positions)| {
-                let log = logs.name(log)?.to_owned();
-                Some(LostRecords { slot, log, first: positions.start, last: positions.end - 1 })
-            }));
+            lost.extend(gaps.lost(logs).take(DamageStatus::LOST_LISTED_MAX).filter_map(
+                |(log, positions)| {
+                    let log = logs.name(log)?.to_owned();
+                    Some(LostRecords { slot, log, first: positions.start, last: positions.end - 1 })
+                },
+            ));
             lost.sort_by_key(|lost| lost.slot);
         }
         let unrepaired_slots = unrepaired_slots + self.log.unrecorded().repaired;
         DamageStatus { found, unrepaired_slots, repaired_slots, lost }
+    }
+
+    fn older_copies(&self) -> Option<LimitStatus> {
+        let gaps = self.snapshots.backfill().gaps()?;
+        let (used, max) = gaps.older_copy_counts(self.applier.machine().logs())?;
+        Some(LimitStatus { name: LimitStatus::OLDER_COPIES.to_owned(), key_space: None, used, max })
     }
 
     fn snapshot_status(&self) -> Option<SnapshotStatus> {

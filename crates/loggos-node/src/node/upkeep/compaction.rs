@@ -19,7 +19,8 @@
 //! A slot that no member can read stops the compaction, until an operator abandons it. Then a pass
 //! goes past that slot, and puts a marked record without a body at each lost position. Slots that
 //! no member has fetched after a snapshot are abandoned together ([`Gaps`]). If the leader has
-//! older copies of their records, a pass restores those, and needs no operator.
+//! older copies of their records, a pass restores those, and needs no operator. It takes the oldest
+//! segment first, so that the new copies can reuse its space.
 //!
 //! Compaction by key ([`cleaner`]) uses the same rounds. Its jobs alternate with the passes. On a
 //! full disk, both take the oldest segment first ([`full_disk`]).
@@ -43,6 +44,7 @@ pub(crate) use self::cleaner::Clocks;
 use self::cleaner::{Cleaner, JobStep};
 use self::credit::Credit;
 use self::full_disk::FullDisk;
+use crate::node::catch_up::backfill::Backfill;
 use crate::node::catch_up::gaps::{Gaps, Restorable};
 use crate::node::catch_up::log_reader::LogReader;
 use crate::node::limits::CompactionCounters;
@@ -257,16 +259,16 @@ impl Compaction {
     }
 
     /// Takes one step if one is due. Call this only while the replica may propose, and propose any
-    /// returned value in `next_slot`. `lost` lists the records that no member has.
+    /// returned value in `next_slot`.
     pub(crate) fn advance<I: Io>(
         &mut self,
         io: &mut I,
         next_slot: Slot,
         machine: &StateMachine,
         (log, reader): (&mut Log, &mut LogReader),
-        lost: Option<&Gaps>,
+        backfill: &mut Backfill,
     ) -> Option<Batch> {
-        let now = io.now();
+        let (now, lost) = (io.now(), backfill.lost());
         self.note_gaps(lost, machine.logs());
         if now < self.resume_at || machine.applied() < self.proposed {
             return None;
@@ -275,7 +277,7 @@ impl Compaction {
             self.disk.observe(now, machine, log);
         }
         if machine.logs().cleanings().count() > 0 && self.is_idle() {
-            self.begin_cleaning(machine, log);
+            self.begin_cleaning(machine, log, backfill);
         }
         let of_clients = log.appended_bytes().saturating_sub(self.appended_bytes);
         if self.cleaner.has_job() {
@@ -315,20 +317,22 @@ impl Compaction {
             CompactionStep::Idle if self.measure_at <= now => {
                 self.begin_measuring(now, machine, log)
             }
-            CompactionStep::Idle => self.begin_round(now, machine, log),
+            CompactionStep::Idle => self.begin_round(now, machine, log, lost),
             CompactionStep::Measuring { mut logs, mut bytes } => {
                 let some = logs.drain(logs.len().saturating_sub(LOGS_PER_TURN_MAX)..);
                 bytes += some.map(|log| machine.logs().live_bytes(log)).sum::<u64>();
                 if logs.is_empty() {
                     (self.live_bytes, self.measure_at) = (bytes, now + self.interval);
-                    self.begin_round(now, machine, log)
+                    self.begin_round(now, machine, log, lost)
                 } else {
                     CompactionStep::Measuring { logs, bytes }
                 }
             }
             CompactionStep::Scanning(round) => self.scan(io, round, machine, (log, reader), lost),
             CompactionStep::Reading(round) => self.take_read(now, round, machine, reader),
-            CompactionStep::Restoring(round) => self.restore(now, round, machine, reader, lost),
+            CompactionStep::Restoring(round) => {
+                self.restore(now, round, machine, reader, backfill.gaps_mut())
+            }
             CompactionStep::Proposing(_) if !log.has_room_for_copies() => self.pause(now),
             CompactionStep::Proposing(_) if self.disk.must_reorder(machine, log) => {
                 CompactionStep::Idle
@@ -399,16 +403,21 @@ impl Compaction {
 
     /// Starts a job of the cleaner if one is due. A running sweep ends the current pass, because
     /// the state machine ignores a pass's copies of a log that is being cleaned.
-    fn begin_cleaning(&mut self, machine: &StateMachine, log: &Log) {
+    fn begin_cleaning(&mut self, machine: &StateMachine, log: &Log, backfill: &Backfill) {
         let logs = machine.logs();
         self.cleaner.resume(logs);
+        // A sweep would make the older copies of missing records unusable.
+        if backfill.may_need_older_copies() {
+            self.cleaner.give_up();
+        }
         // A pass can take long, so it yields to a sweep that appends are waiting for. An urgent one
         // does not: sweeps may keep coming without erasing anything, and each adds its copies to
         // the disk. A pass is also urgent until it has removed the abandoned slots.
         let may_yield = !self.is_urgent && !log.is_space_short();
         let may_begin = self.pass.is_none() || (may_yield && logs.awaits_erasing());
         // Without room, a survey starts no job. It only tells `status` that a log is waiting.
-        if !self.cleaner.has_job() && (may_begin || !self.disk.has_cleaning_room()) {
+        let may_survey = !self.cleaner.has_job() && !backfill.may_need_older_copies();
+        if may_survey && (may_begin || !self.disk.has_cleaning_room()) {
             self.cleaner.survey(logs, self.clocks, &self.disk);
         }
         if self.cleaner.has_job() {
@@ -430,7 +439,13 @@ impl Compaction {
     }
 
     /// Begins the next round, starting a new pass if needed. Ends the pass if no work is left.
-    fn begin_round(&mut self, now: Instant, machine: &StateMachine, log: &Log) -> CompactionStep {
+    fn begin_round(
+        &mut self,
+        now: Instant,
+        machine: &StateMachine,
+        log: &Log,
+        lost: Option<&Gaps>,
+    ) -> CompactionStep {
         let (first, live_bytes) = (machine.first_needed_slot(), self.live_bytes);
         let over = |excess| self.last_slot_over(excess, live_bytes, log).min(machine.applied());
         let [usual, trimmed, to_begin, to_hurry] =
@@ -460,6 +475,9 @@ impl Compaction {
         let horizons = Horizons { usual, trimmed, copy_trimmed };
         if order == CopyOrder::Slots {
             pass.moving.clear();
+        }
+        if let Some(round) = lost.and_then(|gaps| Round::of_older_copies(gaps, machine, log)) {
+            return CompactionStep::Scanning(round);
         }
         if let Some(round) = Round::begin(machine, &pass.moving, horizons, self.scanned, order) {
             return CompactionStep::Scanning(match order {
@@ -550,7 +568,7 @@ impl Compaction {
         mut round: Round,
         machine: &StateMachine,
         reader: &mut LogReader,
-        gaps: Option<&Gaps>,
+        gaps: Option<&mut Gaps>,
     ) -> CompactionStep {
         let ReadEntry { slot, layout, batch, .. } = match reader.take_own() {
             None => return CompactionStep::Restoring(round),

@@ -155,6 +155,11 @@ impl Cleaner {
         self.start(mapping);
     }
 
+    /// Makes the job cancel its sweeps, as it does when a slot stays unreadable.
+    pub(super) fn give_up(&mut self) {
+        self.job.iter_mut().for_each(|job| job.failures = FAILURES_MAX);
+    }
+
     /// Examines the next logs, and starts a job for those that are due.
     pub(super) fn survey(&mut self, logs: &Logs, clocks: Clocks, disk: &FullDisk) {
         if self.surveys_to_skip > 0 {

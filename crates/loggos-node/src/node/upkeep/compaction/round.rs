@@ -141,6 +141,13 @@ impl Round {
         Round::begin(machine, &BTreeMap::new(), horizons, Slot::NONE, CopyOrder::Slots)
     }
 
+    /// Begins a round for the oldest segment that is kept only for its older copies, if any is.
+    pub(super) fn of_older_copies(gaps: &Gaps, machine: &StateMachine, log: &Log) -> Option<Round> {
+        let runs = machine.relocates_any_run().then(|| gaps.runs_to_restore(machine, log))?;
+        let copies = |(id, run)| (id, Copies::new(run, machine.logs().cleanings().generation(id)));
+        Round::of(runs.into_iter().map(copies).collect())
+    }
+
     /// Begins a round for exactly these logs. Returns `None` if there are none.
     pub(super) fn of(logs: BTreeMap<LogId, Copies>) -> Option<Round> {
         Some(Round::new(logs.values().map(|copies| copies.run.slot).min()?, logs))
@@ -281,11 +288,18 @@ impl Round {
         self.logs.iter().filter(|(_, copies)| copies.rest_from.is_none())
     }
 
-    /// A wanted record that is missing but has an older copy. The log that is furthest behind goes
-    /// first, so that a slot with the records of many logs is usually read only once.
-    pub(super) fn next_to_restore(&self, gaps: &Gaps, logs: &Logs) -> Option<(LogId, Position)> {
-        let held = self.open_logs().filter(|(log, of)| gaps.has_older_copy(logs, **log, of.next));
-        held.min_by_key(|(_, of)| of.restored_from).map(|(log, of)| (*log, of.next))
+    /// A wanted record that is missing, and a lower bound on the slot of its older copy. The lowest
+    /// goes first, so that a slot with the records of many logs is usually read only once.
+    pub(super) fn next_to_restore(
+        &self,
+        gaps: &Gaps,
+        logs: &Logs,
+    ) -> Option<(LogId, Position, Slot)> {
+        let held = self.open_logs().filter_map(|(log, of)| {
+            Some((of.restored_from, *log, of.next, gaps.older_copy(logs, *log, of.next)?))
+        });
+        let oldest = held.min_by_key(|(restored_from, .., floor)| *restored_from.max(floor));
+        oldest.map(|(_, log, next, floor)| (log, next, floor))
     }
 
     /// Collects the older copies that `slot` has of wanted, missing records, and returns whether it
@@ -293,25 +307,32 @@ impl Round {
     pub(super) fn restore(
         &mut self,
         (slot, layout, value): (Slot, &SlotLayout, &[u8]),
-        gaps: &Gaps,
+        gaps: &mut Gaps,
         logs: &Logs,
     ) -> bool {
-        let gap_end = |round: &Round, log| {
+        let gap_end = |round: &Round, gaps: &Gaps, log| {
             let next = round.logs.get(&log).filter(|of| of.rest_from.is_none())?.next;
-            Some((next, gaps.end_of(log, next).filter(|_| gaps.has_older_copy(logs, log, next))?))
+            gaps.older_copy(logs, log, next).filter(|floor| *floor <= slot)?;
+            Some((next, gaps.end_of(log, next)?))
         };
         let is_wanted = |span: &&Span| {
-            gap_end(self, span.log).is_some_and(|(next, _)| span.holds(span.log, next))
+            gap_end(self, gaps, span.log).is_some_and(|(next, _)| span.holds(span.log, next))
         };
         let mut wanted =
             Vec::from_iter(layout.spans.iter().filter(is_wanted).map(|of| (of.log, of.first)));
         visit_records(value, layout, &mut wanted, |stored| {
-            if let Some((_, end)) = gap_end(self, stored.log) {
-                self.logs.entry(stored.log).and_modify(|copies| copies.restored_from = slot);
+            if let Some((_, end)) = gap_end(self, gaps, stored.log) {
+                let log = stored.log;
                 self.add_below(end, stored);
+                let copies = self.logs.get_mut(&log).expect("it is wanted");
+                copies.restored_from = slot;
+                copies.source_slot = copies.source_slot.max(gaps.last_slot());
             }
             true
         });
+        for (log, _) in &wanted {
+            gaps.note_read(*log, self.logs[log].next, slot);
+        }
         !wanted.is_empty()
     }
 
@@ -376,7 +397,7 @@ impl Round {
             return;
         }
         self.bytes += copies.add_below(end, stored);
-        copies.source_slot = self.cursor;
+        copies.source_slot = copies.source_slot.max(self.cursor);
         if copies.next == copies.run.end {
             // These records were moved before, so the log's next ones may be in any slot.
             copies.rest_from = Some(if copies.run.is_original { self.cursor } else { Slot::NONE });
