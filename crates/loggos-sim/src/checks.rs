@@ -393,6 +393,10 @@ impl Checker {
         self.model.resolution(log, position)
     }
 
+    pub(super) fn removed_in(&self, log: LogId, position: Position) -> Option<Slot> {
+        self.model.removed_in(log, position)
+    }
+
     /// How many retained records are not in the tier.
     pub(super) fn local_records(&self) -> u64 {
         self.model.local_records()

@@ -252,12 +252,6 @@ impl Survivor {
         self.gaps.lost(self.lone.node().machine().logs()).collect()
     }
 
-    /// Whether the record was missing, so that it can only have come from an older copy.
-    fn restores(&self, log: LogId, position: u64) -> bool {
-        let logs = self.lone.node().machine().logs();
-        self.gaps.kept(logs).any(|(of, gap)| of == log && gap.contains(&position))
-    }
-
     /// Checks that a missing record counts as lost exactly if the disk had no usable copy of it.
     fn check_lost(&self) -> Result<(), String> {
         let (logs, lost) = (self.lone.node().machine().logs(), self.lost());
@@ -376,11 +370,12 @@ impl Survivor {
         let read = read.ok_or_else(|| format!("record {from} of log {log} cannot be read"))?;
         let lost = self.lost();
         // This client gets the same placeholders for gaps.
-        let cleaning = self.lone.node().machine().logs().cleanings().get(log);
-        let (cleaned, horizon) = cleaning.map_or((0, 0), |of| (of.cleaned().0, of.horizon.0));
+        let horizon =
+            self.lone.node().machine().logs().cleanings().get(log).map_or(0, |of| of.horizon.0);
         let may_be_removed =
             |at| at < horizon && (changelog::change(at).1 || changelog::is_replaced(at, horizon));
-        let is_cleaned_away = |at| at < cleaned && changelog::is_replaced(at, cleaned);
+        let was_removed =
+            |at| checker.removed_in(log, Position(at)).is_some_and(|slot| slot <= self.applied);
         for (position, found) in (from.0..self.tails[&log].0).zip(read) {
             let is_lost = lost.iter().any(|(of, gap)| *of == log && gap.contains(&position));
             let chosen = checker.record(log, Position(position));
@@ -394,8 +389,7 @@ impl Survivor {
                 ReadRecord { is_lost: true, .. } => {
                     is_lost || may_abort || may_be_removed(position)
                 }
-                _ if must_abort => false,
-                _ if self.restores(log, position) && is_cleaned_away(position) => false,
+                _ if must_abort || was_removed(position) => false,
                 ReadRecord { content, timestamp_ms, .. } => {
                     !is_lost && content.map(|content| (content, timestamp_ms)) == chosen
                 }

@@ -34,6 +34,8 @@ pub(super) struct Cleaning {
     cleaned: Position,
     /// The log time at which each record was removed.
     removed_ms: BTreeMap<u64, u64>,
+    /// The slot that removed each of them.
+    removed_in: BTreeMap<u64, Slot>,
     /// Removals up to this log time were older than the tombstone retention when a sweep began. A
     /// later rise of the retention does not undo that, because readers have been told of the purge.
     expired_ms: Option<u64>,
@@ -44,7 +46,7 @@ impl Cleaning {
         &mut self,
         (position, is_gap): (u64, bool),
         first: u64,
-        now_ms: u64,
+        (slot, now_ms): (Slot, u64),
         is_aborted: impl Fn(u64) -> bool,
     ) -> Result<(), String> {
         let end = self.sweep.map(|end| end.0).filter(|end| position < *end);
@@ -74,6 +76,7 @@ impl Cleaning {
         }
         if is_gap {
             self.removed_ms.entry(position).or_insert(now_ms);
+            self.removed_in.entry(position).or_insert(slot);
         }
         Ok(())
     }
@@ -107,6 +110,11 @@ impl Model {
         Decision::Done
     }
 
+    /// The slot in which a sweep removed this record, if one did.
+    pub(crate) fn removed_in(&self, id: LogId, position: Position) -> Option<Slot> {
+        self.cleanings.get(&id)?.removed_in.get(&position.0).copied()
+    }
+
     pub(crate) fn generation(&self, id: LogId) -> Option<u64> {
         self.logs.get(&id).map(|log| log.generation)
     }
@@ -130,9 +138,10 @@ impl Model {
             (&self.logs[&copies.log], self.cleanings.entry(copies.log).or_default());
         let all =
             (copies.first.0..).zip(copies.records.iter().map(|(_, record)| is_removed(record)));
+        let now = (Slot(self.states.len() as u64 + 1), self.time_ms);
         for copy in all.filter(|(position, _)| *position >= log.first_local.0) {
             let is_aborted = |position| self.transactions.is_aborted(copies.log, position);
-            cleaning.check_copy(copy, log.first.0, self.time_ms, is_aborted)?;
+            cleaning.check_copy(copy, log.first.0, now, is_aborted)?;
         }
         self.advance_sweep(copies.log);
         Ok(())

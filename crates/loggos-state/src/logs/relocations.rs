@@ -50,9 +50,13 @@ impl Logs {
         self.run_to_copy(log, Runs::rest_of_lap)
     }
 
-    /// The records to copy in order to reach the one at `position`.
-    pub fn run_up_to(&self, log: LogId, position: Position) -> Option<KeptRun> {
-        self.run_to_copy(log, |runs, sweep_slot| runs.holding(position, sweep_slot))
+    /// The records to copy next in order to reach the one at `position`. A lap may have to pass
+    /// other runs first.
+    pub fn run_towards(&self, log: LogId, position: Position, order: CopyOrder) -> Option<KeptRun> {
+        self.run_to_copy(log, |runs, sweep_slot| match order {
+            CopyOrder::Positions => Some(runs.next_to_copy(order, sweep_slot)),
+            CopyOrder::Slots => runs.holding(position, sweep_slot),
+        })
     }
 
     /// The records to copy in order to merge runs, if the log has many. `choice` selects where a

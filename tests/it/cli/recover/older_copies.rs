@@ -188,15 +188,25 @@ fn survivor_with_older_copies_takes_the_lead_to_restore_them() {
     [HOLDER, IGNORANT].into_iter().for_each(|index| disaster.check_restored(index));
 }
 
-/// The logs share every segment, so restoring them one after another would free nothing.
 #[test]
 fn records_are_restored_on_a_disk_that_cannot_hold_them_twice() {
+    restore_on_a_small_disk(|_| {});
+}
+
+#[test]
+fn records_are_restored_on_a_small_disk_at_the_highest_feature_level() {
+    restore_on_a_small_disk(|cluster| _ = cluster.command("cluster upgrade --finalize").unwrap());
+}
+
+/// The logs share every segment, so restoring them one after another would free nothing.
+fn restore_on_a_small_disk(prepare: fn(&Cluster)) {
     const ROUNDS: u8 = 30;
     let disk = match LoopDisk::new(150 << 20) {
         Ok(disk) => disk,
         Err(why) => return skip(&format!("this host permits no small file systems ({why})")),
     };
     let mut cluster = members(&[HOLDER], Some(&disk));
+    prepare(&cluster);
     let (client, logs) = (cluster.client(), create_logs(&cluster, 20));
     let body = |round: u8| vec![round; 100_000];
     for round in 0..ROUNDS {

@@ -16,7 +16,7 @@ use std::ops::Range;
 use loggos_base::{LogId, Position, Slot, SlotLayout, Span};
 use loggos_io::Storage;
 use loggos_log::{LayoutLookup, Log, LogError};
-use loggos_state::{KeptRun, Logs, StateMachine};
+use loggos_state::{CopyOrder, KeptRun, Logs, StateMachine};
 use tracing::warn;
 
 use super::older_copies::{OlderCopies, Stretch};
@@ -254,9 +254,11 @@ impl Gaps {
         log: &Log,
     ) -> BTreeMap<LogId, KeptRun> {
         let (logs, first_needed) = (machine.logs(), machine.first_needed_slot());
+        let order =
+            if machine.relocates_any_run() { CopyOrder::Slots } else { CopyOrder::Positions };
         let unneeded = self.older.iter().filter(|(_, _, of)| of.first_slot < first_needed);
         let mut runs = Vec::from_iter(unneeded.filter_map(|(id, first, stretch)| {
-            let run = logs.run_up_to(id, usable_part(logs, id, first, &stretch)?.start)?;
+            let run = logs.run_towards(id, usable_part(logs, id, first, &stretch)?.start, order)?;
             let is_held = self.end_of(id, run.first).is_none();
             let can_begin = is_held || self.older_copy(logs, id, run.first).is_some();
             can_begin.then_some((stretch.first_slot, id, run))

@@ -143,7 +143,7 @@ impl Round {
 
     /// Begins a round for the oldest segment that is kept only for its older copies, if any is.
     pub(super) fn of_older_copies(gaps: &Gaps, machine: &StateMachine, log: &Log) -> Option<Round> {
-        let runs = machine.relocates_any_run().then(|| gaps.runs_to_restore(machine, log))?;
+        let runs = gaps.runs_to_restore(machine, log);
         let copies = |(id, run)| (id, Copies::new(run, machine.logs().cleanings().generation(id)));
         Round::of(runs.into_iter().map(copies).collect())
     }
