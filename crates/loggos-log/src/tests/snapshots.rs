@@ -13,7 +13,7 @@ use loggos_base::{Ballot, Slot, SlotLayout};
 use super::fixture::{Fixture, Step, folder, options};
 use super::reading::{assert_positions, read_slot};
 use super::toy_machine::apply_toy;
-use crate::{ConfirmedSlots, LateSlots, Log, LogRecovered};
+use crate::{ConfirmedSlots, LateSlots, Log, LogOptions, LogRecovered};
 
 const SNAPSHOT: Slot = Slot(50);
 /// The first slot with a kept record.
@@ -143,21 +143,21 @@ fn covered_slots_are_found_after_crashes() {
     }
 }
 
-/// The first segment has an entry for the missing slot 30, so its footer waits while later ones are
-/// written.
+/// The first segment has an entry for the missing slot 80, so its footer waits while later ones are
+/// written. The index forgets positions 64 slots at a time.
 #[test]
 fn records_from_before_a_snapshot_are_found_while_their_footer_waits() {
-    let mut fixture = lagging(1);
-    assert!(fixture.log().write_snapshot(SNAPSHOT, vec![7; 100], &ConfirmedSlots::new()));
+    let snapshot = Slot(100);
+    let mut fixture = Fixture::new(1, LogOptions { segment_bytes: 1 << 20, ..options() });
+    (0..64).for_each(|_| fixture.play(&[Append(900), Drain, Apply(1)], u32::MAX));
+    fixture.append_slot(Slot(80), 900);
     fixture.play(&[Drain], u32::MAX);
-    fixture.log().skip_through(SNAPSHOT, &ConfirmedSlots::new());
-    fixture.model.applied = SNAPSHOT;
-    for slot in 53..60 {
-        fixture.append_slot(Slot(slot), 15_000);
-    }
-    fixture.play(&[Drain, Apply(10), Idle(1000)], u32::MAX);
-    assert!(fixture.log().stats().indexed_segments > 0);
-    assert!(fixture.model.layouts.range(..SNAPSHOT).any(|(_, layout)| !layout.spans.is_empty()));
+    assert!(fixture.log().write_snapshot(snapshot, vec![7; 100], &ConfirmedSlots::new()));
+    fixture.play(&[Drain], u32::MAX);
+    fixture.log().skip_through(snapshot, &ConfirmedSlots::new());
+    (fixture.model.applied, fixture.model.slot_max) = (snapshot, snapshot);
+    (0..150).for_each(|_| fixture.play(&[Append(15_000), Drain, Apply(1)], u32::MAX));
+    assert_eq!(fixture.log().stats().indexed_segments, 1, "only the second has its footer");
     assert_positions(&mut fixture);
 }
 

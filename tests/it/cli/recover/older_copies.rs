@@ -62,7 +62,7 @@ fn create_logs(cluster: &Cluster, count: usize) -> Vec<LogId> {
 
 fn append_megabytes(cluster: &Cluster, count: u64) -> Position {
     let client = cluster.client();
-    (0..count).map(|number| client.append(&[record(number)]).unwrap().first).last().unwrap()
+    (0..count).map(|number| client.append(&[record(number)]).unwrap().first).max().unwrap()
 }
 
 /// Stops the holder once it has the records so far, and the witness with it.
