@@ -190,16 +190,33 @@ fn survivor_with_older_copies_takes_the_lead_to_restore_them() {
 
 #[test]
 fn records_are_restored_on_a_disk_that_cannot_hold_them_twice() {
-    restore_on_a_small_disk(|_| {});
+    restore_on_a_small_disk(|_| {}, |_| {});
+}
+
+#[test]
+fn records_are_restored_after_clients_have_filled_the_disk() {
+    let fill = |cluster: &mut Cluster| {
+        let is_full = |cluster: &Cluster| cluster.nodes[HOLDER].status().unwrap().disk_full;
+        let (client, mut tail) = (cluster.client(), None);
+        while !is_full(cluster) {
+            tail = client.append(&[record(0)]).map(|appended| appended.first.plus(1)).ok().or(tail);
+        }
+        // After a restart, the holder no longer knows that the witness lacks the slots.
+        cluster.kill_node(HOLDER);
+        cluster.start_node_with(HOLDER, &FLAGS);
+        client.trim(tail.unwrap(), None).unwrap();
+    };
+    restore_on_a_small_disk(|_| {}, fill);
 }
 
 #[test]
 fn records_are_restored_on_a_small_disk_at_the_highest_feature_level() {
-    restore_on_a_small_disk(|cluster| _ = cluster.command("cluster upgrade --finalize").unwrap());
+    let finalize = |cluster: &Cluster| _ = cluster.command("cluster upgrade --finalize").unwrap();
+    restore_on_a_small_disk(finalize, |_| {});
 }
 
 /// The logs share every segment, so restoring them one after another would free nothing.
-fn restore_on_a_small_disk(prepare: fn(&Cluster)) {
+fn restore_on_a_small_disk(prepare: fn(&Cluster), after_recovery: fn(&mut Cluster)) {
     const ROUNDS: u8 = 30;
     let disk = match LoopDisk::new(150 << 20) {
         Ok(disk) => disk,
@@ -216,6 +233,7 @@ fn restore_on_a_small_disk(prepare: fn(&Cluster)) {
     lose_voters(&mut cluster, &[HOLDER]);
     [WITNESS, HOLDER].into_iter().for_each(|index| cluster.start_node_with(index, &FLAGS));
     cluster.nodes[HOLDER].wait_for_log("a snapshot is installed");
+    after_recovery(&mut cluster);
 
     wait_for("the records are restored", || {
         cluster.nodes[HOLDER].status().filter(|of| of.snapshot.is_none() && !of.disk_full)

@@ -69,12 +69,14 @@ pub(crate) struct Backfill {
     has_silent_peer: bool,
     /// Whether, in the last pass, every peer replied that it lacks all of the missing slots.
     is_exhausted: bool,
+    /// Whether every peer has refused some slot, or the disk has had no room for one.
+    has_failed: bool,
     /// The records in the missing slots, if the members that had them may be gone.
     gaps: Option<Gaps>,
     review_at: Instant,
     /// Whether the last review found that another member has all the missing records.
     is_spared: bool,
-    /// What the last review found, if no member has the missing slots.
+    /// What the last review found, if the missing slots cannot all be fetched.
     restorable: Option<Restorable>,
 }
 
@@ -94,6 +96,7 @@ impl Backfill {
             fetched: 0,
             has_silent_peer: false,
             is_exhausted: false,
+            has_failed: false,
             gaps,
             review_at: Instant::default(),
             is_spared: false,
@@ -108,6 +111,12 @@ impl Backfill {
     /// The records that the log lacks, once it is certain that no member has them.
     pub(crate) fn lost(&self) -> Option<&Gaps> {
         self.gaps.as_ref().filter(|_| self.is_exhausted)
+    }
+
+    /// The records that the log lacks, once it is clear that they cannot all be fetched. Restoring
+    /// them does no harm if a peer turns out to have some, so it need not wait for [`Self::lost`].
+    pub(crate) fn to_restore(&self) -> Option<&Gaps> {
+        self.gaps.as_ref().filter(|_| self.is_exhausted || (self.has_failed && !self.is_spared))
     }
 
     /// Updates the gaps after a slot is applied, because it may hold copies of missing records.
@@ -149,13 +158,19 @@ impl Backfill {
             Some(gaps) => gaps.review(logs, log),
             None => {}
         }
-        self.restorable = self.lost().map(Gaps::restorable);
+        self.restorable = self.to_restore().map(Gaps::restorable);
         self.review_at = now + REVIEW_INTERVAL;
     }
 
     /// Replaces the gaps after a snapshot. The peers have yet to be asked for the new ones.
     pub(crate) fn set_gaps(&mut self, gaps: Option<Gaps>) {
-        (self.gaps, self.is_exhausted, self.is_spared) = (gaps, false, false);
+        self.gaps = gaps;
+        (self.is_exhausted, self.has_failed, self.is_spared) = (false, false, false);
+    }
+
+    /// Whether records may have to be abandoned, which waits until every slot has been refused.
+    fn awaits_refusals(&self) -> bool {
+        self.may_need_older_copies() && !self.is_exhausted
     }
 
     /// Whether slots have been asked for, or are being written.
@@ -197,16 +212,22 @@ impl Backfill {
                     self.timer.note_timeout(now);
                 }
                 self.attempts += 1;
-                if self.attempts >= ATTEMPTS_MIN.max(peers.count()) {
+                let must_hurry = self.awaits_refusals() && !self.has_silent_peer;
+                if self.attempts >= peers.count().max(if must_hurry { 1 } else { ATTEMPTS_MIN }) {
                     (self.attempts, self.from, self.asked) = (0, first.next(), None);
-                    // Nothing is restored or abandoned until every slot has been refused.
-                    let must_hurry = !self.is_exhausted && !self.has_silent_peer;
-                    self.pause_until = (must_hurry && self.may_need_older_copies()).then_some(now);
+                    self.has_failed |= must_hurry;
+                    self.pause_until = must_hurry.then_some(now);
                     return log.note_unavailable(first);
                 }
             }
-            None if self.unwritten.is_some() || !log.takes_missing_entry() => return,
-            None => self.timer.begin_wait(now),
+            None if self.unwritten.is_some() => return,
+            None if log.takes_missing_entry() => self.timer.begin_wait(now),
+            // A refusal needs no room, and may be what it takes to free some.
+            None if self.awaits_refusals() => {
+                self.has_failed = true;
+                self.timer.begin_wait(now);
+            }
+            None => return,
         }
         let deadline = self.timer.deadline(now, self.answer_timeout);
         let source = self.source.filter(|source| peers.is_connected(*source));
@@ -250,6 +271,7 @@ impl Backfill {
         if !log.takes_missing_entry() {
             // Drop the request. The remaining slots are requested again when there is room.
             self.asked = None;
+            self.pause_until = self.awaits_refusals().then(|| now + ROUND_PAUSE);
             return;
         }
         if !log.has_room_for_copy(value.value_size()) {

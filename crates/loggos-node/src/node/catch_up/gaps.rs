@@ -105,7 +105,8 @@ impl Gaps {
     /// The number of missing records that have older copies, if any do, and that of all of them.
     pub(crate) fn older_copy_counts(&self, logs: &Logs) -> Option<(u64, u64)> {
         let missing = || self.kept(logs).map(|(_, gap)| gap.end - gap.start).sum();
-        (self.restorable_records > 0).then(|| (self.restorable_records, missing()))
+        let missing = (self.restorable_records > 0).then(missing)?;
+        Some((self.restorable_records.min(missing), missing))
     }
 
     /// Forgets the older copies that are no longer needed, or that `log` can no longer read.
@@ -258,16 +259,22 @@ impl Gaps {
             if machine.relocates_any_run() { CopyOrder::Slots } else { CopyOrder::Positions };
         let unneeded = self.older.iter().filter(|(_, _, of)| of.first_slot < first_needed);
         let mut runs = Vec::from_iter(unneeded.filter_map(|(id, first, stretch)| {
-            let run = logs.run_towards(id, usable_part(logs, id, first, &stretch)?.start, order)?;
+            let wanted = usable_part(logs, id, first, &stretch)?.start;
+            let run = logs.run_towards(id, wanted, order)?;
             let is_held = self.end_of(id, run.first).is_none();
             let can_begin = is_held || self.older_copy(logs, id, run.first).is_some();
-            can_begin.then_some((stretch.first_slot, id, run))
+            let is_detour = !(run.first..run.end).contains(&wanted);
+            can_begin.then_some((stretch.first_slot, id, run, is_detour))
         }));
         // The oldest run of a log comes last, and so replaces its others.
         runs.sort_by_key(|(slot, ..)| Reverse(*slot));
         let last = runs.last().map(|(slot, ..)| log.segment_end_from(*slot));
-        let oldest = runs.into_iter().filter(|(slot, ..)| Some(*slot) <= last);
-        oldest.map(|(_, id, run)| (id, run)).collect()
+        runs.retain(|(slot, ..)| Some(*slot) <= last);
+        // A log that must first finish its lap keeps the segment, whatever the others copy.
+        if runs.iter().any(|(.., is_detour)| *is_detour) {
+            runs.retain(|(.., is_detour)| *is_detour);
+        }
+        runs.into_iter().map(|(_, id, run, _)| (id, run)).collect()
     }
 }
 

@@ -268,8 +268,8 @@ impl Compaction {
         (log, reader): (&mut Log, &mut LogReader),
         backfill: &mut Backfill,
     ) -> Option<Batch> {
-        let (now, lost) = (io.now(), backfill.lost());
-        self.note_gaps(lost, machine.logs());
+        let (now, gaps) = (io.now(), backfill.to_restore());
+        self.note_gaps(gaps, machine.logs());
         if now < self.resume_at || machine.applied() < self.proposed {
             return None;
         }
@@ -317,18 +317,18 @@ impl Compaction {
             CompactionStep::Idle if self.measure_at <= now => {
                 self.begin_measuring(now, machine, log)
             }
-            CompactionStep::Idle => self.begin_round(now, machine, log, lost),
+            CompactionStep::Idle => self.begin_round(now, machine, log, gaps),
             CompactionStep::Measuring { mut logs, mut bytes } => {
                 let some = logs.drain(logs.len().saturating_sub(LOGS_PER_TURN_MAX)..);
                 bytes += some.map(|log| machine.logs().live_bytes(log)).sum::<u64>();
                 if logs.is_empty() {
                     (self.live_bytes, self.measure_at) = (bytes, now + self.interval);
-                    self.begin_round(now, machine, log, lost)
+                    self.begin_round(now, machine, log, gaps)
                 } else {
                     CompactionStep::Measuring { logs, bytes }
                 }
             }
-            CompactionStep::Scanning(round) => self.scan(io, round, machine, (log, reader), lost),
+            CompactionStep::Scanning(round) => self.scan(io, round, machine, (log, reader), gaps),
             CompactionStep::Reading(round) => self.take_read(now, round, machine, reader),
             CompactionStep::Restoring(round) => {
                 self.restore(now, round, machine, reader, backfill.gaps_mut())
@@ -366,10 +366,10 @@ impl Compaction {
     // ---- when, and how far ------------------------------------------------------------------
 
     /// Makes a pass due if the missing slots have no retained records, or some can be restored.
-    fn note_gaps(&mut self, lost: Option<&Gaps>, logs: &Logs) {
+    fn note_gaps(&mut self, gaps: Option<&Gaps>, logs: &Logs) {
         let needs_no_operator =
             |gaps: &&Gaps| gaps.restorable() == Restorable::Now || gaps.kept(logs).next().is_none();
-        let through = lost.filter(needs_no_operator).map_or(Slot::NONE, Gaps::last_slot);
+        let through = gaps.filter(needs_no_operator).map_or(Slot::NONE, Gaps::last_slot);
         if through > std::mem::replace(&mut self.gaps_through, through) {
             self.scanned = Slot::NONE;
         }
@@ -444,7 +444,7 @@ impl Compaction {
         now: Instant,
         machine: &StateMachine,
         log: &Log,
-        lost: Option<&Gaps>,
+        gaps: Option<&Gaps>,
     ) -> CompactionStep {
         let (first, live_bytes) = (machine.first_needed_slot(), self.live_bytes);
         let over = |excess| self.last_slot_over(excess, live_bytes, log).min(machine.applied());
@@ -476,7 +476,7 @@ impl Compaction {
         if order == CopyOrder::Slots {
             pass.moving.clear();
         }
-        if let Some(round) = lost.and_then(|gaps| Round::of_older_copies(gaps, machine, log)) {
+        if let Some(round) = gaps.and_then(|gaps| Round::of_older_copies(gaps, machine, log)) {
             return CompactionStep::Scanning(round);
         }
         if let Some(round) = Round::begin(machine, &pass.moving, horizons, self.scanned, order) {
