@@ -69,7 +69,7 @@ pub(crate) struct Backfill {
     has_silent_peer: bool,
     /// Whether, in the last pass, every peer replied that it lacks all of the missing slots.
     is_exhausted: bool,
-    /// Whether every peer has refused some slot, or the disk has had no room for one.
+    /// Whether no peer has delivered some slot, or the disk has had no room for one.
     has_failed: bool,
     /// The records in the missing slots, if the members that had them may be gone.
     gaps: Option<Gaps>,
@@ -206,13 +206,14 @@ impl Backfill {
         match self.asked {
             Some(asked) if asked.deadline > now => return,
             Some(asked) => {
-                self.has_silent_peer |= !asked.is_refused || !peers.are_all_connected();
+                let is_silent = !asked.is_refused || !peers.are_all_connected();
+                self.has_silent_peer |= is_silent;
                 self.source = peers.connected_after(self.source);
                 if !asked.is_refused {
                     self.timer.note_timeout(now);
                 }
                 self.attempts += 1;
-                let must_hurry = self.awaits_refusals() && !self.has_silent_peer;
+                let must_hurry = self.awaits_refusals() && !is_silent;
                 if self.attempts >= peers.count().max(if must_hurry { 1 } else { ATTEMPTS_MIN }) {
                     (self.attempts, self.from, self.asked) = (0, first.next(), None);
                     self.has_failed |= must_hurry;
