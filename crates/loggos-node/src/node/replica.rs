@@ -465,9 +465,10 @@ impl Node {
 
     /// Reviews the older copies of missing records, which decide this replica's priority.
     fn review_gaps(&mut self, now: Instant) {
-        let spared_through = self.kept_slots().spared_from_restoring();
+        let kept = self.kept_slots();
+        let elsewhere = (kept.spared_from_restoring(), kept.has_whole_peer());
         let logs = self.applier.machine().logs();
-        self.snapshots.backfill_mut().review(now, spared_through, logs, &self.log);
+        self.snapshots.backfill_mut().review(now, elsewhere, logs, &self.log);
         self.tune_core();
     }
 

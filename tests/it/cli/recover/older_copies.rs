@@ -190,39 +190,50 @@ fn survivor_with_older_copies_takes_the_lead_to_restore_them() {
 
 #[test]
 fn records_are_restored_on_a_disk_that_cannot_hold_them_twice() {
-    restore_on_a_small_disk(|_| {}, |_| {});
-}
-
-#[test]
-fn records_are_restored_after_clients_have_filled_the_disk() {
-    let fill = |cluster: &mut Cluster| {
-        let is_full = |cluster: &Cluster| cluster.nodes[HOLDER].status().unwrap().disk_full;
-        let (client, mut tail) = (cluster.client(), None);
-        while !is_full(cluster) {
-            tail = client.append(&[record(0)]).map(|appended| appended.first.plus(1)).ok().or(tail);
-        }
-        // After a restart, the holder no longer knows that the witness lacks the slots.
-        cluster.kill_node(HOLDER);
-        cluster.start_node_with(HOLDER, &FLAGS);
-        client.trim(tail.unwrap(), None).unwrap();
-    };
-    restore_on_a_small_disk(|_| {}, fill);
+    restore_on_a_small_disk(&[HOLDER], |_| {}, |_| {});
 }
 
 #[test]
 fn records_are_restored_on_a_small_disk_at_the_highest_feature_level() {
     let finalize = |cluster: &Cluster| _ = cluster.command("cluster upgrade --finalize").unwrap();
-    restore_on_a_small_disk(finalize, |_| {});
+    restore_on_a_small_disk(&[HOLDER], finalize, |_| {});
+}
+
+#[test]
+fn records_are_restored_after_clients_have_filled_the_disk() {
+    restore_on_a_small_disk(&[HOLDER], |_| {}, fill_and_restart);
+}
+
+#[test]
+fn full_survivor_takes_the_lead_from_one_with_room_to_restore_its_records() {
+    restore_on_a_small_disk(&[HOLDER, IGNORANT], |_| {}, fill_and_restart);
+}
+
+/// Fills the holder's disk with records that are then trimmed. Their segments cannot be freed
+/// before those of the older copies.
+fn fill_and_restart(cluster: &mut Cluster) {
+    let client = cluster.client();
+    while !cluster.nodes[HOLDER].status().unwrap().disk_full {
+        // The append that finds the disk full may fail.
+        _ = client.append(&[record(0)]);
+    }
+    cluster.kill_node(HOLDER);
+    cluster.start_node_with(HOLDER, &FLAGS);
+    cluster.command("trim default --all").unwrap();
 }
 
 /// The logs share every segment, so restoring them one after another would free nothing.
-fn restore_on_a_small_disk(prepare: fn(&Cluster), after_recovery: fn(&mut Cluster)) {
+fn restore_on_a_small_disk(
+    learners: &[usize],
+    prepare: fn(&Cluster),
+    after_recovery: fn(&mut Cluster),
+) {
     const ROUNDS: u8 = 30;
     let disk = match LoopDisk::new(150 << 20) {
         Ok(disk) => disk,
         Err(why) => return skip(&format!("this host permits no small file systems ({why})")),
     };
-    let mut cluster = members(&[HOLDER], Some(&disk));
+    let mut cluster = members(learners, Some(&disk));
     prepare(&cluster);
     let (client, logs) = (cluster.client(), create_logs(&cluster, 20));
     let body = |round: u8| vec![round; 100_000];
@@ -230,8 +241,13 @@ fn restore_on_a_small_disk(prepare: fn(&Cluster), after_recovery: fn(&mut Cluste
         logs.iter().for_each(|log| _ = client.of_log(*log).append(&[body(round)]).unwrap());
     }
     stop_survivors(&mut cluster);
-    lose_voters(&mut cluster, &[HOLDER]);
-    [WITNESS, HOLDER].into_iter().for_each(|index| cluster.start_node_with(index, &FLAGS));
+    lose_voters(&mut cluster, learners);
+    // The holder starts last, and gives way in the first election.
+    cluster.start_node_with(WITNESS, &FLAGS);
+    for index in learners.iter().rev() {
+        let priority = if *index == HOLDER { "0" } else { "1" };
+        cluster.start_node_with(*index, &[&FLAGS[..], &["--priority", priority]].concat());
+    }
     cluster.nodes[HOLDER].wait_for_log("a snapshot is installed");
     after_recovery(&mut cluster);
 

@@ -69,14 +69,14 @@ pub(crate) struct Backfill {
     has_silent_peer: bool,
     /// Whether, in the last pass, every peer replied that it lacks all of the missing slots.
     is_exhausted: bool,
-    /// Whether no peer has delivered some slot, or the disk has had no room for one.
-    has_failed: bool,
     /// The records in the missing slots, if the members that had them may be gone.
     gaps: Option<Gaps>,
     review_at: Instant,
     /// Whether the last review found that another member has all the missing records.
     is_spared: bool,
-    /// What the last review found, if the missing slots cannot all be fetched.
+    /// Whether another member reports that it lacks nothing. Its checkpoints may not prove it yet.
+    has_whole_peer: bool,
+    /// What the last review found, if there was anything [`Backfill::to_restore`].
     restorable: Option<Restorable>,
 }
 
@@ -96,10 +96,10 @@ impl Backfill {
             fetched: 0,
             has_silent_peer: false,
             is_exhausted: false,
-            has_failed: false,
             gaps,
             review_at: Instant::default(),
             is_spared: false,
+            has_whole_peer: false,
             restorable: None,
         }
     }
@@ -113,10 +113,17 @@ impl Backfill {
         self.gaps.as_ref().filter(|_| self.is_exhausted)
     }
 
-    /// The records that the log lacks, once it is clear that they cannot all be fetched. Restoring
-    /// them does no harm if a peer turns out to have some, so it need not wait for [`Self::lost`].
+    /// The records that the log lacks, if segment compaction must get past their slots.
     pub(crate) fn to_restore(&self) -> Option<&Gaps> {
-        self.gaps.as_ref().filter(|_| self.is_exhausted || (self.has_failed && !self.is_spared))
+        self.gaps.as_ref().filter(|_| self.is_exhausted || self.restores_first())
+    }
+
+    /// Whether fetching waits for the older copies to be restored. That frees as much space as it
+    /// takes, whereas a fetched record may have to be copied again with the rest of its run.
+    fn restores_first(&self) -> bool {
+        self.gaps.as_ref().is_some_and(|gaps| gaps.restorable() == Restorable::Now)
+            && !self.is_spared
+            && !self.has_whole_peer
     }
 
     /// Updates the gaps after a slot is applied, because it may hold copies of missing records.
@@ -146,12 +153,24 @@ impl Backfill {
         self.restorable
     }
 
+    /// Whether this replica should lead, because only a leader can restore its older copies.
+    pub(crate) fn must_lead(&self) -> bool {
+        self.restorable.is_some_and(|restorable| restorable != Restorable::Nothing)
+    }
+
     pub(crate) fn is_review_due(&self, now: Instant) -> bool {
         (self.gaps.is_some() || self.restorable.is_some()) && self.review_at <= now
     }
 
     /// Updates which older copies are kept. None is kept for a gap up to slot `spared_through`.
-    pub(crate) fn review(&mut self, now: Instant, spared_through: Slot, logs: &Logs, log: &Log) {
+    pub(crate) fn review(
+        &mut self,
+        now: Instant,
+        (spared_through, has_whole_peer): (Slot, bool),
+        logs: &Logs,
+        log: &Log,
+    ) {
+        self.has_whole_peer = has_whole_peer;
         self.is_spared = self.gaps.as_ref().is_some_and(|gaps| gaps.last_slot() <= spared_through);
         match &mut self.gaps {
             Some(gaps) if self.is_spared => gaps.forget_older_copies(),
@@ -164,8 +183,7 @@ impl Backfill {
 
     /// Replaces the gaps after a snapshot. The peers have yet to be asked for the new ones.
     pub(crate) fn set_gaps(&mut self, gaps: Option<Gaps>) {
-        self.gaps = gaps;
-        (self.is_exhausted, self.has_failed, self.is_spared) = (false, false, false);
+        (self.gaps, self.is_exhausted, self.is_spared) = (gaps, false, false);
     }
 
     /// Whether records may have to be abandoned, which waits until every slot has been refused.
@@ -216,19 +234,14 @@ impl Backfill {
                 let must_hurry = self.awaits_refusals() && !is_silent;
                 if self.attempts >= peers.count().max(if must_hurry { 1 } else { ATTEMPTS_MIN }) {
                     (self.attempts, self.from, self.asked) = (0, first.next(), None);
-                    self.has_failed |= must_hurry;
                     self.pause_until = must_hurry.then_some(now);
                     return log.note_unavailable(first);
                 }
             }
-            None if self.unwritten.is_some() => return,
-            None if log.takes_missing_entry() => self.timer.begin_wait(now),
+            None if self.unwritten.is_some() || self.restores_first() => return,
             // A refusal needs no room, and may be what it takes to free some.
-            None if self.awaits_refusals() => {
-                self.has_failed = true;
-                self.timer.begin_wait(now);
-            }
-            None => return,
+            None if !log.takes_missing_entry() && !self.awaits_refusals() => return,
+            None => self.timer.begin_wait(now),
         }
         let deadline = self.timer.deadline(now, self.answer_timeout);
         let source = self.source.filter(|source| peers.is_connected(*source));

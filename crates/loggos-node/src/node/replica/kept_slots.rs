@@ -4,7 +4,7 @@
 //! A full member keeps every slot with a record that is not trimmed. A witness keeps a slot only
 //! until every voter that keeps records has it.
 
-use loggos_base::{Batch, Epoch, LogId, Position, Slot};
+use loggos_base::{Batch, Epoch, LogId, NodeId, Position, Slot};
 use loggos_log::{Log, PositionLookup};
 use loggos_paxos::Core;
 
@@ -95,10 +95,18 @@ impl KeptSlots<'_> {
         if self.identity.is_witness() {
             return Slot::MAX;
         }
-        let members = self.identity.configuration.iter().flat_map(|known| &known.members);
-        let others = members.filter(|of| of.node != self.identity.node && of.may_lead());
         let complete = |node| self.coverage.complete_at_all_members([node].into_iter());
-        others.map(|member| complete(member.node)).max().unwrap_or_default()
+        self.other_full_voters().map(complete).max().unwrap_or_default()
+    }
+
+    /// Whether another full voter reports that it has the records of all its applied slots.
+    pub(super) fn has_whole_peer(&self) -> bool {
+        self.other_full_voters().any(|node| self.coverage.held_by(node) > Epoch(0))
+    }
+
+    fn other_full_voters(&self) -> impl Iterator<Item = NodeId> {
+        let members = self.identity.configuration.iter().flat_map(|known| &known.members);
+        members.filter(|of| of.node != self.identity.node && of.may_lead()).map(|of| of.node)
     }
 
     /// On a witness, the slot up to which every full voter holds all retained records.
