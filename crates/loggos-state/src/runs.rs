@@ -145,6 +145,13 @@ impl Runs {
         Some(self.index_of(position)).filter(|index| self.may_copy(*index, sweep_slot))
     }
 
+    /// The run with which a lap gets nearer to this position. A lap that has reached the originals
+    /// may leave them out and begin again.
+    pub(super) fn lap_towards(&self, position: Position, sweep_slot: Slot) -> Option<usize> {
+        let begins_again = position < self.next && self.next == self.originals();
+        self.holding(if begins_again { self.first } else { self.next }, sweep_slot)
+    }
+
     /// The run to copy next in order to free the lowest slot.
     pub(super) fn next_to_copy(&self, order: CopyOrder, sweep_slot: Slot) -> usize {
         if order == CopyOrder::Slots

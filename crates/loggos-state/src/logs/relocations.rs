@@ -54,7 +54,7 @@ impl Logs {
     /// other runs first.
     pub fn run_towards(&self, log: LogId, position: Position, order: CopyOrder) -> Option<KeptRun> {
         self.run_to_copy(log, |runs, sweep_slot| match order {
-            CopyOrder::Positions => Some(runs.next_to_copy(order, sweep_slot)),
+            CopyOrder::Positions => runs.lap_towards(position, sweep_slot),
             CopyOrder::Slots => runs.holding(position, sweep_slot),
         })
     }

@@ -190,44 +190,55 @@ fn survivor_with_older_copies_takes_the_lead_to_restore_them() {
 
 #[test]
 fn records_are_restored_on_a_disk_that_cannot_hold_them_twice() {
-    restore_on_a_small_disk(&[HOLDER], |_| {}, |_| {});
+    restore_on_a_small_disk(&[HOLDER], |_| {}, start_holder);
 }
 
 #[test]
 fn records_are_restored_on_a_small_disk_at_the_highest_feature_level() {
     let finalize = |cluster: &Cluster| _ = cluster.command("cluster upgrade --finalize").unwrap();
-    restore_on_a_small_disk(&[HOLDER], finalize, |_| {});
+    restore_on_a_small_disk(&[HOLDER], finalize, start_holder);
 }
 
 #[test]
 fn records_are_restored_after_clients_have_filled_the_disk() {
-    restore_on_a_small_disk(&[HOLDER], |_| {}, fill_and_restart);
+    let start = |cluster: &mut Cluster| {
+        start_holder(cluster);
+        fill_holder(cluster);
+        cluster.kill_node(HOLDER);
+        cluster.start_node_with(HOLDER, &FLAGS);
+    };
+    restore_on_a_small_disk(&[HOLDER], |_| {}, start);
 }
 
 #[test]
 fn full_survivor_takes_the_lead_from_one_with_room_to_restore_its_records() {
-    restore_on_a_small_disk(&[HOLDER, IGNORANT], |_| {}, fill_and_restart);
+    let start = |cluster: &mut Cluster| {
+        // The other survivor wins the first election, and leads for ten of its timeouts.
+        for (index, timeout) in [(IGNORANT, "700"), (HOLDER, "3000")] {
+            cluster
+                .start_node_with(index, &[&FLAGS[..], &["--election-timeout", timeout]].concat());
+        }
+        cluster.nodes[HOLDER].wait_for_log("a snapshot is installed");
+        fill_holder(cluster);
+    };
+    restore_on_a_small_disk(&[HOLDER, IGNORANT], |_| {}, start);
 }
 
-/// Fills the holder's disk with records that are then trimmed. Their segments cannot be freed
-/// before those of the older copies.
-fn fill_and_restart(cluster: &mut Cluster) {
+fn start_holder(cluster: &mut Cluster) {
+    cluster.start_node_with(HOLDER, &FLAGS);
+    cluster.nodes[HOLDER].wait_for_log("a snapshot is installed");
+}
+
+fn fill_holder(cluster: &Cluster) {
     let client = cluster.client();
     while !cluster.nodes[HOLDER].status().unwrap().disk_full {
         // The append that finds the disk full may fail.
         _ = client.append(&[record(0)]);
     }
-    cluster.kill_node(HOLDER);
-    cluster.start_node_with(HOLDER, &FLAGS);
-    cluster.command("trim default --all").unwrap();
 }
 
 /// The logs share every segment, so restoring them one after another would free nothing.
-fn restore_on_a_small_disk(
-    learners: &[usize],
-    prepare: fn(&Cluster),
-    after_recovery: fn(&mut Cluster),
-) {
+fn restore_on_a_small_disk(learners: &[usize], prepare: fn(&Cluster), start: fn(&mut Cluster)) {
     const ROUNDS: u8 = 30;
     let disk = match LoopDisk::new(150 << 20) {
         Ok(disk) => disk,
@@ -242,17 +253,16 @@ fn restore_on_a_small_disk(
     }
     stop_survivors(&mut cluster);
     lose_voters(&mut cluster, learners);
-    // The holder starts last, and gives way in the first election.
     cluster.start_node_with(WITNESS, &FLAGS);
-    for index in learners.iter().rev() {
-        let priority = if *index == HOLDER { "0" } else { "1" };
-        cluster.start_node_with(*index, &[&FLAGS[..], &["--priority", priority]].concat());
-    }
-    cluster.nodes[HOLDER].wait_for_log("a snapshot is installed");
-    after_recovery(&mut cluster);
+    start(&mut cluster);
 
     wait_for("the records are restored", || {
-        cluster.nodes[HOLDER].status().filter(|of| of.snapshot.is_none() && !of.disk_full)
+        // With tokens, the latest records of the audit log are lost.
+        let status = cluster.command("status").unwrap_or_else(|why| why);
+        if let Some((_, command)) = status.split_once("with: loggos ") {
+            _ = cluster.command(command.lines().next()?);
+        }
+        cluster.nodes[HOLDER].status().filter(|of| of.snapshot.is_none())
     });
     for (log, round) in logs.iter().flat_map(|log| (0..ROUNDS).map(move |round| (*log, round))) {
         let read = read_own(&cluster, HOLDER, log, round.into()).unwrap();

@@ -32,6 +32,9 @@ const ATTEMPTS_MIN: usize = 4;
 const ROUND_PAUSE: Duration = Duration::from_secs(5);
 /// How often the older copies of missing records are reviewed, which visits all of them.
 const REVIEW_INTERVAL: Duration = Duration::from_millis(100);
+/// How long fetching waits for older copies to be restored if none is. They may be stuck behind a
+/// record that must first be fetched or abandoned.
+const RESTORING_WAIT: Duration = Duration::from_secs(10);
 
 /// The outstanding request for slots.
 #[derive(Clone, Copy, Debug)]
@@ -76,6 +79,8 @@ pub(crate) struct Backfill {
     is_spared: bool,
     /// Whether another member reports that it lacks nothing. Its checkpoints may not prove it yet.
     has_whole_peer: bool,
+    /// The number of older copies, and when a review first found that number.
+    older_copies: (u64, Instant),
     /// What the last review found, if there was anything [`Backfill::to_restore`].
     restorable: Option<Restorable>,
 }
@@ -100,6 +105,7 @@ impl Backfill {
             review_at: Instant::default(),
             is_spared: false,
             has_whole_peer: false,
+            older_copies: Default::default(),
             restorable: None,
         }
     }
@@ -115,12 +121,16 @@ impl Backfill {
 
     /// The records that the log lacks, if segment compaction must get past their slots.
     pub(crate) fn to_restore(&self) -> Option<&Gaps> {
-        self.gaps.as_ref().filter(|_| self.is_exhausted || self.restores_first())
+        self.gaps.as_ref().filter(|_| self.is_exhausted || self.can_restore())
     }
 
     /// Whether fetching waits for the older copies to be restored. That frees as much space as it
     /// takes, whereas a fetched record may have to be copied again with the rest of its run.
-    fn restores_first(&self) -> bool {
+    fn restores_first(&self, now: Instant) -> bool {
+        self.can_restore() && now < self.older_copies.1 + RESTORING_WAIT
+    }
+
+    fn can_restore(&self) -> bool {
         self.gaps.as_ref().is_some_and(|gaps| gaps.restorable() == Restorable::Now)
             && !self.is_spared
             && !self.has_whole_peer
@@ -177,6 +187,10 @@ impl Backfill {
             Some(gaps) => gaps.review(logs, log),
             None => {}
         }
+        let count = self.gaps.as_ref().map_or(0, Gaps::restorable_records);
+        if count != self.older_copies.0 {
+            self.older_copies = (count, now);
+        }
         self.restorable = self.to_restore().map(Gaps::restorable);
         self.review_at = now + REVIEW_INTERVAL;
     }
@@ -184,6 +198,7 @@ impl Backfill {
     /// Replaces the gaps after a snapshot. The peers have yet to be asked for the new ones.
     pub(crate) fn set_gaps(&mut self, gaps: Option<Gaps>) {
         (self.gaps, self.is_exhausted, self.is_spared) = (gaps, false, false);
+        self.review_at = Instant::default();
     }
 
     /// Whether records may have to be abandoned, which waits until every slot has been refused.
@@ -238,7 +253,7 @@ impl Backfill {
                     return log.note_unavailable(first);
                 }
             }
-            None if self.unwritten.is_some() || self.restores_first() => return,
+            None if self.unwritten.is_some() || self.restores_first(now) => return,
             // A refusal needs no room, and may be what it takes to free some.
             None if !log.takes_missing_entry() && !self.awaits_refusals() => return,
             None => self.timer.begin_wait(now),

@@ -102,6 +102,10 @@ impl Gaps {
         self.restorable
     }
 
+    pub(crate) fn restorable_records(&self) -> u64 {
+        self.restorable_records
+    }
+
     /// The number of missing records that have older copies, if any do, and that of all of them.
     pub(crate) fn older_copy_counts(&self, logs: &Logs) -> Option<(u64, u64)> {
         let missing = || self.kept(logs).map(|(_, gap)| gap.end - gap.start).sum();
