@@ -68,7 +68,13 @@ impl Log {
     /// Whether both this log and an accept quorum have room for appends.
     #[inline]
     pub fn admits_appends(&self) -> bool {
-        self.group_room.quorum == RoomLevel::Appends && self.has_room()
+        self.quorum_has_room() && self.has_room()
+    }
+
+    /// Whether an accept quorum has room for appends, with or without this log.
+    #[inline]
+    pub fn quorum_has_room(&self) -> bool {
+        self.group_room.quorum == RoomLevel::Appends
     }
 
     /// Whether a small entry would fit here and on an accept quorum, even if the disks are full.

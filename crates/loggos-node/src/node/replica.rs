@@ -469,6 +469,8 @@ impl Node {
         let elsewhere = (kept.spared_from_restoring(), kept.has_whole_peer());
         let logs = self.applier.machine().logs();
         self.snapshots.backfill_mut().review(now, elsewhere, logs, &self.log);
+        let leads = self.leads();
+        self.snapshots.backfill_mut().note_role(now, leads);
         self.tune_core();
     }
 

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use loggos_base::limits::MIB;
 use loggos_base::{Ballot, Batch, Instant, NodeId, Slot, SlotLayout};
-use loggos_log::{AppendId, Entry, Log, decode_layout, layout_bytes_max};
+use loggos_log::{AppendId, Entry, Log, RoomLevel, decode_layout, layout_bytes_max};
 use loggos_paxos::{FetchTimer, Message, SnapshotMessage};
 use loggos_state::{Logs, StateMachine, stated_counts};
 use tracing::{debug, info};
@@ -81,6 +81,8 @@ pub(crate) struct Backfill {
     has_whole_peer: bool,
     /// The number of older copies, and when a review first found that number.
     older_copies: (u64, Instant),
+    /// When restoring counts as stalled. It is set while this replica leads.
+    stalls_at: Option<Instant>,
     /// What the last review found, if there was anything [`Backfill::to_restore`].
     restorable: Option<Restorable>,
 }
@@ -106,6 +108,7 @@ impl Backfill {
             is_spared: false,
             has_whole_peer: false,
             older_copies: Default::default(),
+            stalls_at: None,
             restorable: None,
         }
     }
@@ -163,9 +166,21 @@ impl Backfill {
         self.restorable
     }
 
-    /// Whether this replica should lead, because only a leader can restore its older copies.
-    pub(crate) fn must_lead(&self) -> bool {
+    /// Whether this replica should lead although its disk is full, because only restoring its older
+    /// copies can free it. If that has stalled, it gives way to a leader that could take appends.
+    pub(crate) fn must_lead(&self, now: Instant, log: &Log) -> bool {
         self.restorable.is_some_and(|restorable| restorable != Restorable::Nothing)
+            && log.room_level() >= RoomLevel::Copies
+            && (self.stalls_at.is_none_or(|at| now < at) || !log.quorum_has_room())
+    }
+
+    /// Called after each review, to measure how long this replica has led without restoring.
+    pub(crate) fn note_role(&mut self, now: Instant, leads: bool) {
+        if leads {
+            self.stalls_at.get_or_insert(now + RESTORING_WAIT);
+        } else {
+            self.stalls_at.take_if(|at| now < *at);
+        }
     }
 
     pub(crate) fn is_review_due(&self, now: Instant) -> bool {
@@ -189,7 +204,7 @@ impl Backfill {
         }
         let count = self.gaps.as_ref().map_or(0, Gaps::restorable_records);
         if count != self.older_copies.0 {
-            self.older_copies = (count, now);
+            (self.older_copies, self.stalls_at) = ((count, now), None);
         }
         self.restorable = self.to_restore().map(Gaps::restorable);
         self.review_at = now + REVIEW_INTERVAL;

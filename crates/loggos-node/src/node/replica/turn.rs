@@ -2,7 +2,6 @@
 
 use loggos_base::Instant;
 use loggos_io::Io;
-use loggos_log::RoomLevel;
 use loggos_paxos::{Input, Role};
 
 use super::Node;
@@ -79,10 +78,8 @@ impl Node {
         // node refuses every client, so another member must lead.
         let is_full = !self.log.has_room() || self.founding.lacks_room();
         let is_silent = self.log.disk_silence(now) >= self.core.config().disk_stall_timeout;
-        // Older copies fill the disk until they are restored, so their holder must not step down.
-        let can_restore =
-            || self.snapshots.backfill().must_lead() && self.log.room_level() >= RoomLevel::Copies;
-        self.core.set_disk_full(now, is_full && !can_restore());
+        let gives_way = is_full && !self.snapshots.backfill().must_lead(now, &self.log);
+        self.core.set_disk_full(now, gives_way);
         self.core.set_disk_hung(is_silent && (is_full || !self.log.takes_any_entry()));
         self.update_room(now);
         self.tick_if_due(now);
