@@ -79,8 +79,10 @@ pub(crate) struct Backfill {
     is_spared: bool,
     /// Whether another member reports that it lacks nothing. Its checkpoints may not prove it yet.
     has_whole_peer: bool,
-    /// The number of older copies, and when a review first found that number.
-    older_copies: (u64, Instant),
+    /// The number of older copies at the last review.
+    older_copies: u64,
+    /// Fetching waits for them until then. `None` until a review has counted some.
+    wait_until: Option<Instant>,
     /// When restoring counts as stalled. It is set while this replica leads.
     stalls_at: Option<Instant>,
     /// What the last review found, if there was anything [`Backfill::to_restore`].
@@ -107,7 +109,8 @@ impl Backfill {
             review_at: Instant::default(),
             is_spared: false,
             has_whole_peer: false,
-            older_copies: Default::default(),
+            older_copies: 0,
+            wait_until: None,
             stalls_at: None,
             restorable: None,
         }
@@ -130,7 +133,7 @@ impl Backfill {
     /// Whether fetching waits for the older copies to be restored. That frees as much space as it
     /// takes, whereas a fetched record may have to be copied again with the rest of its run.
     fn restores_first(&self, now: Instant) -> bool {
-        self.can_restore() && now < self.older_copies.1 + RESTORING_WAIT
+        self.can_restore() && self.wait_until.is_some_and(|until| now < until)
     }
 
     fn can_restore(&self) -> bool {
@@ -203,8 +206,12 @@ impl Backfill {
             None => {}
         }
         let count = self.gaps.as_ref().map_or(0, Gaps::restorable_records);
-        if count != self.older_copies.0 {
-            (self.older_copies, self.stalls_at) = ((count, now), None);
+        if count != std::mem::replace(&mut self.older_copies, count) {
+            self.stalls_at = None;
+            // Fetching also lowers the count, so a wait that has ended must not begin again.
+            if self.wait_until.is_none_or(|until| now < until) {
+                self.wait_until = Some(now + RESTORING_WAIT);
+            }
         }
         self.restorable = self.to_restore().map(Gaps::restorable);
         self.review_at = now + REVIEW_INTERVAL;
@@ -213,7 +220,7 @@ impl Backfill {
     /// Replaces the gaps after a snapshot. The peers have yet to be asked for the new ones.
     pub(crate) fn set_gaps(&mut self, gaps: Option<Gaps>) {
         (self.gaps, self.is_exhausted, self.is_spared) = (gaps, false, false);
-        self.review_at = Instant::default();
+        (self.review_at, self.older_copies, self.wait_until) = (Instant::default(), 0, None);
     }
 
     /// Whether records may have to be abandoned, which waits until every slot has been refused.
