@@ -572,16 +572,16 @@ impl Cluster {
         (0..self.nodes.len()).for_each(|index| self.start_node(index));
     }
 
-    /// Stops the only node with SIGTERM, starts it again, and checks that it has begun from a
+    /// Stops a node with SIGTERM, starts it again, and checks that it has begun from a
     /// checkpoint. A stop abandons its checkpoint if the disk is slow, and is then repeated.
-    pub(crate) fn restart_from_a_checkpoint(&mut self) {
+    pub(crate) fn restart_from_a_checkpoint(&mut self, index: usize) {
         let log = wait_for("a stop finishes its checkpoint", || {
-            let logged = self.nodes[0].log().len();
-            self.nodes[0].terminate();
-            assert_eq!(self.nodes[0].wait().code(), Some(0));
-            self.start_node(0);
+            let logged = self.nodes[index].log().len();
+            self.nodes[index].terminate();
+            assert_eq!(self.nodes[index].wait().code(), Some(0));
+            self.start_node(index);
             self.wait_for_leader();
-            let log = self.nodes[0].log().split_off(logged);
+            let log = self.nodes[index].log().split_off(logged);
             (!log.contains("abandoning an unfinished checkpoint")).then_some(log)
         });
         assert!(log.contains("recovered the log") && !log.contains(" checkpoint=0 "), "{log}");

@@ -175,7 +175,7 @@ fn large_ranges_come_whole_and_outlive_a_restart() {
     for number in 0..20_u8 {
         runtime.block_on(space.put(vec![b'k', number], vec![20 - number; 500_000])).unwrap();
     }
-    cluster.restart_from_a_checkpoint();
+    cluster.restart_from_a_checkpoint(0);
     let read = |range| {
         let found = runtime.block_on(space.range(range)).unwrap().value;
         let numbers = found.kvs.iter().map(|kv: &KeyValue| kv.key[1]);

@@ -190,7 +190,7 @@ fn a_node_that_is_asked_to_stop_leaves_little_to_replay() {
     for _ in 0..20 {
         client.append(&[&record, &record]).expect("it is appended");
     }
-    cluster.restart_from_a_checkpoint();
+    cluster.restart_from_a_checkpoint(0);
     // An abandoned checkpoint can still become durable, and is then never announced.
     let log = cluster.nodes[0].log();
     let was_abandoned = log.contains("abandoning an unfinished checkpoint");

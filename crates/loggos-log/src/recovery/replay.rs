@@ -66,7 +66,8 @@ impl StartupReplay {
     }
 }
 
-/// Hands `visit` the layout of every applied entry, from memory or from the footers.
+/// Hands `visit` the layout of every applied entry, from memory or from the footers. If a footer
+/// cannot be read, it visits the others before it returns the error.
 pub(crate) fn visit_layouts(
     storage: &mut dyn Storage,
     shared: &mut Shared,
@@ -83,9 +84,10 @@ pub(crate) fn visit_layouts(
     let indexed = Vec::from_iter(indexed.map(|segment| segment.number));
     let (through, reader, opened) = (Slot::NONE, None, false);
     let mut replay = Replay { storage, shared, footers, through, reader, opened, bytes: 0 };
-    let result = indexed
-        .into_iter()
-        .try_for_each(|number| replay.read_footer(number).map(|entries| visit_all(&entries)));
+    let mut result = Ok(());
+    for number in indexed {
+        result = result.and(replay.read_footer(number).map(|entries| visit_all(&entries)));
+    }
     replay.close();
     if result.is_err() && !shared.index.summaries.is_empty() {
         // This startup may have skipped the footer. The next one must read it, to rebuild it.

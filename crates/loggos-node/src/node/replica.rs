@@ -464,10 +464,13 @@ impl Node {
     }
 
     /// Reviews the older copies of missing records, which decide this replica's priority.
-    fn review_gaps(&mut self, now: Instant) {
+    fn review_gaps<I: Io>(&mut self, io: &mut I, now: Instant) {
         let kept = self.kept_slots();
         let elsewhere = (kept.spared_from_restoring(), kept.has_whole_peer());
         let logs = self.applier.machine().logs();
+        if let Some(gaps) = self.snapshots.backfill_mut().gaps_mut() {
+            gaps.exclude_damage(io, &mut self.log, logs);
+        }
         self.snapshots.backfill_mut().review(now, elsewhere, logs, &self.log);
         let leads = self.leads();
         self.snapshots.backfill_mut().note_role(now, leads);

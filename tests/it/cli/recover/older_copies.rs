@@ -1,11 +1,17 @@
 //! Segment compaction has moved records to slots that no survivor holds, but a survivor that was
 //! behind still has the originals.
 
+use std::ops::Range;
+use std::time::Duration;
+
 use loggos_client::{LOST_HEADER, LogConfig, LogId, NewRecord, Position};
+use loggos_protocol::LimitStatus;
 
 use super::recover;
 use crate::harness::loop_disk::LoopDisk;
-use crate::harness::segments::{read_own, record, segment_numbers};
+use crate::harness::segments::{
+    flip, flip_record, read_own, record, segment_numbers, segment_path,
+};
 use crate::harness::{Cluster, run, skip, stdout, wait_for};
 
 const FLAGS: [&str; 4] = ["--compaction-slack-bytes", "0", "--held-bytes", "0"];
@@ -15,6 +21,8 @@ const HOLDER: usize = 3;
 /// The learner that was down before they were written.
 const IGNORANT: usize = 4;
 const RECORDS: usize = 3;
+/// The numbers of records that fill five segments, and that no other log has.
+const LARGE_RECORDS: Range<u64> = 1000..1018;
 
 struct Disaster {
     cluster: Cluster,
@@ -109,6 +117,12 @@ fn lose_voters(cluster: &mut Cluster, learners: &[usize]) {
         let has_moved =
             |index: usize| cluster.nodes[index].status().is_some_and(|of| of.trimmed > last);
         (0..2).all(has_moved).then_some(())
+    });
+    // A second pass may follow. If it were interrupted, finishing it would need more space.
+    wait_for("compaction has ended", || {
+        let before = client.status().ok()?.chosen;
+        std::thread::sleep(Duration::from_secs(1));
+        client.status().ok().filter(|of| of.chosen == before && !of.compaction.running)
     });
     // A leader sends its latest slots to a member that returns, but its successor sends only those
     // that it does not know to be chosen.
@@ -224,6 +238,96 @@ fn full_survivor_takes_the_lead_from_one_with_room_to_restore_its_records() {
     restore_on_a_small_disk(&[HOLDER, IGNORANT], |_| {}, start);
 }
 
+#[test]
+fn full_survivor_gives_way_while_its_copies_wait_for_an_operator() {
+    let Some(disk) = small_disk() else { return };
+    let (cluster, _) = disaster_with_damage(&[HOLDER, IGNORANT], Some(&disk));
+    wait_for("the holder leads", || cluster.leader().filter(|index| *index == HOLDER));
+    fill_holder(&cluster);
+
+    wait_for("the other survivor leads", || cluster.leader().filter(|index| *index == IGNORANT));
+    cluster.client().append(&[record(0)]).unwrap();
+    assert!(cluster.nodes[HOLDER].status().unwrap().disk_full);
+    assert_eq!(older_copies(&cluster), LARGE_RECORDS.end - LARGE_RECORDS.start - 1);
+}
+
+#[test]
+fn damage_costs_only_the_copies_in_the_damaged_entry_or_segment() {
+    const SEGMENT: u64 = 3;
+    let (cluster, log) = disaster_with_damage(&[HOLDER], None);
+    let holder = &cluster.nodes[HOLDER];
+    // New checkpoints drop the old segments' indexes from memory.
+    append_megabytes(&cluster, 30);
+    let bytes = std::fs::read(segment_path(&holder.data, SEGMENT)).unwrap();
+    let is_in_segment = |number: &u64| {
+        let prefix = &record(*number)[..64];
+        bytes.windows(prefix.len()).any(|at| at == prefix)
+    };
+    let mut expected = Vec::from_iter(LARGE_RECORDS.filter(is_in_segment));
+    expected.insert(0, LARGE_RECORDS.start);
+    flip(&holder.data, SEGMENT, bytes.len() as u64 - 1);
+    holder.wait_for_log("slots of a damaged index footer");
+    let left = LARGE_RECORDS.count() - expected.len();
+    wait_for("the damaged copies no longer count", || {
+        (older_copies(&cluster) == left as u64).then_some(())
+    });
+
+    abandon_until_restored(&cluster);
+    let is_lost = |number: &u64| {
+        let read = read_own(&cluster, HOLDER, log, number - LARGE_RECORDS.start).unwrap();
+        let found = read.iter().next().unwrap();
+        let is_lost = found.headers.get(LOST_HEADER).is_some();
+        assert!(is_lost || found.bytes == record(*number), "record {number}");
+        is_lost
+    };
+    assert_eq!(Vec::from_iter(LARGE_RECORDS.filter(is_lost)), expected);
+}
+
+/// Starts the survivors of one log, whose first record is damaged at the holder. The other records
+/// cannot be restored until that one is abandoned.
+fn disaster_with_damage(learners: &[usize], disk: Option<&LoopDisk>) -> (Cluster, LogId) {
+    let mut cluster = members(learners, disk);
+    let log = create_logs(&cluster, 1)[0];
+    let client = cluster.client().of_log(log);
+    LARGE_RECORDS.for_each(|number| _ = client.append(&[record(number)]).unwrap());
+    // Damage after the last checkpoint would end the replay of the log instead.
+    let written = client.status().unwrap().chosen;
+    wait_for("the holder has the records", || {
+        cluster.nodes[HOLDER].status().filter(|of| of.durable.min(of.applied) >= written)
+    });
+    cluster.restart_from_a_checkpoint(HOLDER);
+    stop_survivors(&mut cluster);
+    lose_voters(&mut cluster, learners);
+    flip_record(&cluster.nodes[HOLDER].data, LARGE_RECORDS.start);
+    let flags = [&FLAGS[..], &["--scrub-days", "0.00002"]].concat();
+    [WITNESS].iter().chain(learners).for_each(|index| cluster.start_node_with(*index, &flags));
+    cluster.nodes[HOLDER].wait_for_log("a snapshot is installed");
+    cluster.nodes[HOLDER].wait_for_log("asking peers for a damaged slot");
+    (cluster, log)
+}
+
+/// The number of missing records of which the holder reports an older copy.
+fn older_copies(cluster: &Cluster) -> u64 {
+    let limits = cluster.nodes[HOLDER].status().unwrap().limits;
+    limits.iter().find(|of| of.name == LimitStatus::OLDER_COPIES).map_or(0, |of| of.used)
+}
+
+/// Follows the advice of `status` until the holder lacks nothing.
+fn abandon_until_restored(cluster: &Cluster) {
+    wait_for("the records are restored", || {
+        let status = cluster.command("status").unwrap_or_else(|why| why);
+        if let Some((_, command)) = status.split_once("with: loggos ") {
+            _ = cluster.command(command.lines().next()?);
+        }
+        cluster.nodes[HOLDER].status().filter(|of| of.snapshot.is_none())
+    });
+}
+
+fn small_disk() -> Option<LoopDisk> {
+    let refused = |why: &_| skip(&format!("this host permits no small file systems ({why})"));
+    LoopDisk::new(150 << 20).inspect_err(refused).ok()
+}
+
 fn start_holder(cluster: &mut Cluster) {
     cluster.start_node_with(HOLDER, &FLAGS);
     cluster.nodes[HOLDER].wait_for_log("a snapshot is installed");
@@ -240,10 +344,7 @@ fn fill_holder(cluster: &Cluster) {
 /// The logs share every segment, so restoring them one after another would free nothing.
 fn restore_on_a_small_disk(learners: &[usize], prepare: fn(&Cluster), start: fn(&mut Cluster)) {
     const ROUNDS: u8 = 30;
-    let disk = match LoopDisk::new(150 << 20) {
-        Ok(disk) => disk,
-        Err(why) => return skip(&format!("this host permits no small file systems ({why})")),
-    };
+    let Some(disk) = small_disk() else { return };
     let mut cluster = members(learners, Some(&disk));
     prepare(&cluster);
     let (client, logs) = (cluster.client(), create_logs(&cluster, 20));
@@ -256,14 +357,8 @@ fn restore_on_a_small_disk(learners: &[usize], prepare: fn(&Cluster), start: fn(
     cluster.start_node_with(WITNESS, &FLAGS);
     start(&mut cluster);
 
-    wait_for("the records are restored", || {
-        // With tokens, the latest records of the audit log are lost.
-        let status = cluster.command("status").unwrap_or_else(|why| why);
-        if let Some((_, command)) = status.split_once("with: loggos ") {
-            _ = cluster.command(command.lines().next()?);
-        }
-        cluster.nodes[HOLDER].status().filter(|of| of.snapshot.is_none())
-    });
+    // With tokens, the latest records of the audit log are lost.
+    abandon_until_restored(&cluster);
     for (log, round) in logs.iter().flat_map(|log| (0..ROUNDS).map(move |round| (*log, round))) {
         let read = read_own(&cluster, HOLDER, log, round.into()).unwrap();
         assert!(*read.iter().next().unwrap().bytes == body(round), "record {round} of {log}");

@@ -122,7 +122,7 @@ impl Backfill {
 
     /// The records that the log lacks, once it is certain that no member has them.
     pub(crate) fn lost(&self) -> Option<&Gaps> {
-        self.gaps.as_ref().filter(|_| self.is_exhausted)
+        self.gaps.as_ref().filter(|gaps| self.is_exhausted && gaps.is_exact())
     }
 
     /// The records that the log lacks, if segment compaction must get past their slots.

@@ -10,12 +10,12 @@
 //! either ([`OlderCopies`]). Segment compaction restores the others without asking an operator.
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use loggos_base::{LogId, Position, Slot, SlotLayout, Span};
 use loggos_io::Storage;
-use loggos_log::{LayoutLookup, Log, LogError};
+use loggos_log::{Log, LogError};
 use loggos_state::{CopyOrder, KeptRun, Logs, StateMachine};
 use tracing::warn;
 
@@ -34,14 +34,17 @@ pub(crate) enum Restorable {
 }
 
 /// The retained records that are missing from this replica's disk.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Gaps {
     /// The highest missing slot. The status, and an operator's request to give up the lost records,
     /// use this one number to refer to all missing slots.
     last_slot: Slot,
     /// The missing ranges of records of each log, sorted by position.
     by_log: BTreeMap<LogId, Vec<KeptRun>>,
+    is_exact: bool,
     older: OlderCopies,
+    /// The slots that were found damaged, and so supply no older copies.
+    damaged: BTreeSet<Slot>,
     /// The first slot of the older copies. This and the fields below may be out of date until the
     /// next [`Gaps::review`].
     keep_from: Option<Slot>,
@@ -59,34 +62,67 @@ impl Gaps {
         log: &mut Log,
         logs: &Logs,
     ) -> Result<Gaps, LogError> {
-        let runs = logs.ids().into_iter().map(|id| (id, Vec::from_iter(logs.runs(id))));
-        let by_log = runs.filter(|(_, runs)| !runs.is_empty()).collect();
-        let mut gaps = Gaps::new(log.trimmed(), by_log);
-        // A remaining segment may have an entry for a removed slot, but the log does not serve it.
-        let removed = log.removed_through();
-        log.visit_layouts(storage, &mut |slot, layout| {
-            if slot > removed {
-                gaps.note_held(slot, layout, logs);
-            }
-        })?;
-        gaps.review(logs, log);
-        Ok(gaps)
+        let (gaps, read) = Gaps::find_readable(storage, log, logs);
+        read.map(|()| gaps)
     }
 
-    fn new(last_slot: Slot, by_log: BTreeMap<LogId, Vec<KeptRun>>) -> Gaps {
-        let (older, restorable) = Default::default();
-        Gaps { last_slot, by_log, older, keep_from: None, restorable, restorable_records: 0 }
-    }
-
-    /// Like [`Gaps::find`], but returns `None` if no needed slot is missing, or after an error.
+    /// Like [`Gaps::find`], but returns `None` if no needed slot is missing. After an error, the
+    /// gaps are not [exact](Gaps::is_exact), but the older copies that were found are still kept.
     pub(crate) fn find_if_any<S: Storage>(
         storage: &mut S,
         log: &mut Log,
         machine: &StateMachine,
     ) -> Option<Gaps> {
         log.missing_from(machine.first_needed_slot())?;
-        let gaps = Gaps::find(storage, log, machine.logs());
-        gaps.inspect_err(|error| warn!(%error, "cannot tell which records the log lacks")).ok()
+        let (gaps, read) = Gaps::find_readable(storage, log, machine.logs());
+        if let Err(error) = read {
+            warn!(%error, "cannot tell which records the log lacks");
+        }
+        Some(gaps)
+    }
+
+    fn find_readable<S: Storage>(
+        storage: &mut S,
+        log: &mut Log,
+        logs: &Logs,
+    ) -> (Gaps, Result<(), LogError>) {
+        let runs = logs.ids().into_iter().map(|id| (id, Vec::from_iter(logs.runs(id))));
+        let by_log = runs.filter(|(_, runs)| !runs.is_empty()).collect();
+        let mut gaps = Gaps::new(log.trimmed(), by_log);
+        gaps.damaged.extend(log.damaged_slots());
+        let read = visit_held(storage, log, |slot, layout| gaps.note_held(slot, layout, logs));
+        gaps.is_exact = read.is_ok();
+        gaps.review(logs, log);
+        (gaps, read)
+    }
+
+    fn new(last_slot: Slot, by_log: BTreeMap<LogId, Vec<KeptRun>>) -> Gaps {
+        Gaps { last_slot, by_log, is_exact: true, ..Gaps::default() }
+    }
+
+    /// Whether every listed record is really missing. If not, none may be abandoned.
+    pub(crate) fn is_exact(&self) -> bool {
+        self.is_exact
+    }
+
+    /// Lists the older copies afresh if `log` has found new damage. This blocks, but only the
+    /// footers can tell which copies are in the other slots.
+    pub(crate) fn exclude_damage<S: Storage>(
+        &mut self,
+        storage: &mut S,
+        log: &mut Log,
+        logs: &Logs,
+    ) {
+        let known = self.damaged.len();
+        self.damaged.extend(log.damaged_slots());
+        if self.damaged.len() == known || self.keep_from.is_none() {
+            return;
+        }
+        self.older = OlderCopies::default();
+        let read = visit_held(storage, log, |slot, layout| self.note_older(slot, layout, logs));
+        if let Err(error) = read {
+            warn!(%error, "cannot restore the older copies in a segment");
+        }
     }
 
     pub(crate) fn last_slot(&self) -> Slot {
@@ -113,15 +149,8 @@ impl Gaps {
         Some((self.restorable_records.min(missing), missing))
     }
 
-    /// Forgets the older copies that are no longer needed, or that `log` can no longer read.
+    /// Forgets the older copies that are no longer needed, or that `log` has removed.
     pub(crate) fn review(&mut self, logs: &Logs, log: &Log) {
-        for slot in log.damaged_slots() {
-            if let LayoutLookup::Known(_, layout) = log.layout_of_damaged(slot) {
-                layout.spans.iter().for_each(|of| self.older.remove(of.log, of.first..of.end()));
-            } else {
-                self.older.retain(|_, of| !(of.first_slot..=of.last_slot).contains(&slot));
-            }
-        }
         self.older.retain(|id, stretch| {
             stretch.first_slot > log.removed_through()
                 && usable_part(logs, id, Position(0), stretch).is_some()
@@ -142,12 +171,14 @@ impl Gaps {
 
     /// Gives up the older copies, so that their segments can be removed.
     pub(crate) fn forget_older_copies(&mut self) {
-        *self = Gaps::new(self.last_slot, std::mem::take(&mut self.by_log));
+        let by_log = std::mem::take(&mut self.by_log);
+        *self = Gaps { is_exact: self.is_exact, ..Gaps::new(self.last_slot, by_log) };
     }
 
     /// Updates the gaps after a missing slot has been appended to `log`.
     pub(crate) fn note_fetched(&mut self, slot: Slot, layout: &SlotLayout, log: &Log, logs: &Logs) {
         self.last_slot = self.last_slot.min(log.trimmed());
+        self.damaged.remove(&slot);
         self.note_held(slot, layout, logs);
     }
 
@@ -160,6 +191,13 @@ impl Gaps {
     /// because the scan of segment compaction finds no other. The rest are noted as older copies.
     fn note_held(&mut self, slot: Slot, layout: &SlotLayout, logs: &Logs) {
         self.close(layout, |gap| gap.is_original != layout.is_relocated() && gap.slot <= slot);
+        self.note_older(slot, layout, logs);
+    }
+
+    fn note_older(&mut self, slot: Slot, layout: &SlotLayout, logs: &Logs) {
+        if self.damaged.contains(&slot) {
+            return;
+        }
         for span in &layout.spans {
             let gaps = self.by_log.get(&span.log).into_iter().flatten();
             for Range { start, end } in gaps.filter_map(|gap| overlap(gap, span)) {
@@ -280,6 +318,21 @@ impl Gaps {
         }
         runs.into_iter().map(|(_, id, run, _)| (id, run)).collect()
     }
+}
+
+/// Visits the layout of every slot that `log` holds, as far as its footers can be read.
+fn visit_held<S: Storage>(
+    storage: &mut S,
+    log: &mut Log,
+    mut visit: impl FnMut(Slot, &SlotLayout),
+) -> Result<(), LogError> {
+    // A remaining segment may have an entry for a removed slot, but the log does not serve it.
+    let removed = log.removed_through();
+    log.visit_layouts(storage, &mut |slot, layout| {
+        if slot > removed {
+            visit(slot, layout);
+        }
+    })
 }
 
 /// The records of a stretch that are still local, and whose copies may stand in for the newest.

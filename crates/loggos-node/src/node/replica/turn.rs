@@ -93,7 +93,7 @@ impl Node {
         let extent = self.log.extent(self.peers.durability().initial().life);
         self.peers.advance(extent, self.kept_slots().holdings());
         if self.snapshots.backfill().is_review_due(now) {
-            self.review_gaps(now);
+            self.review_gaps(io, now);
         }
         let keep_from = self.snapshots.keep_from(self.kept_slots().keep_from());
         self.log.set_needs(keep_from, self.kept_slots().covered_elsewhere());

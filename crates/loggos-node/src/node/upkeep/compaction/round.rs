@@ -351,7 +351,7 @@ impl Round {
             Some(Span { log: *log, first: copies.next, records })
         });
         match in_gap {
-            Some(span) if may_replace => self.add_lost(span, logs),
+            Some(span) if may_replace && gaps.is_exact() => self.add_lost(span, logs),
             Some(_) => return false,
             None => self.pass_slot(),
         }
