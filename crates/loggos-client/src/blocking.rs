@@ -363,6 +363,14 @@ impl Client {
         self.runtime.block_on(self.client.abandon(slot))
     }
 
+    /// The blocking version of [`crate::Client::abandon_on_member`].
+    ///
+    /// # Errors
+    /// The same as for the async method.
+    pub fn abandon_on_member(&self, node: NodeId, slot: u64) -> Result<(), ClientError> {
+        self.runtime.block_on(self.client.abandon_on_member(node, slot))
+    }
+
     /// The blocking version of [`crate::Client::transfer_leadership`].
     ///
     /// # Errors

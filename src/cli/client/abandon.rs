@@ -7,9 +7,9 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use loggos_base::GroupId;
+use loggos_base::{GroupId, NodeId};
 use loggos_client::blocking::Client;
-use loggos_client::{GroupStatus, LimitStatus, NodeStatus};
+use loggos_client::{ClientError, ErrorCode, GroupStatus, LimitStatus, NodeStatus};
 use loggos_node::wire::status::{DamageStatus, LostRecords};
 
 use super::compaction;
@@ -60,10 +60,19 @@ pub(crate) fn possible_holders(group: &GroupStatus) -> Vec<(u16, String)> {
         } else if older_copies(status) == 0 || has_lost_as_much(status) {
             None
         } else if older_copies(status) > older_copies(leader) {
+            let number = group.group.unwrap_or(0);
+            let transfer = format!("`loggos transfer-leader --group {number} --to {node}`");
+            let remedy = if status.disk_full {
+                format!(
+                    "its disk is full, so run {transfer}, and within a minute abandon whatever \
+                     `loggos status` still lists"
+                )
+            } else {
+                format!("wait for that, or run {transfer}")
+            };
             Some(format!(
                 "node {node} has older copies of some of them, and restores those once it leads: \
-                 wait for that, or run `loggos transfer-leader --group {} --to {node}`",
-                group.group.unwrap_or(0)
+                 {remedy}"
             ))
         } else {
             Some(format!(
@@ -183,8 +192,17 @@ fn wait_until_passed(
             if group.leader != checked {
                 check_holders(group, &args.without_nodes).map_err(CliError::unknown)?;
             }
-            let abandon = |slot: &u64| client.abandon(*slot);
-            args.slots.iter().try_for_each(abandon).map_err(CliError::unknown)?;
+            let abandon = |slot: &u64| client.abandon_on_member(NodeId(leader.node), *slot);
+            match args.slots.iter().try_for_each(abandon) {
+                // The next round checks whichever member leads by then.
+                Ok(())
+                | Err(
+                    ClientError::Server { code: ErrorCode::NotLeader, .. }
+                    | ClientError::Unavailable { .. }
+                    | ClientError::OutcomeUnknown { .. },
+                ) => {}
+                Err(error) => return Err(CliError::unknown(error)),
+            }
             let written = leader.compaction.written_bytes;
             if progress.replace(written) != Some(written) {
                 deadline = Instant::now() + args.target.timeout;
@@ -197,7 +215,6 @@ fn wait_until_passed(
 
 #[cfg(test)]
 mod tests {
-    use loggos_base::NodeId;
     use loggos_client::ClusterStatus;
     use loggos_node::wire::status::SnapshotStatus;
 

@@ -22,7 +22,7 @@ use crate::admin::replicas::{DIRECT_SILENCE_MAX, SILENCE_MAX};
 use crate::client::{Client, bad_answer};
 use crate::error::{ClientError, TrimError};
 use crate::network::route::{Race, Route};
-use crate::network::session::{Operation, Reply};
+use crate::network::session::{NoAnswer, Operation, Reply, Session};
 
 /// The pause before a leader is asked again.
 const ASK_INTERVAL: Duration = Duration::from_millis(20);
@@ -111,7 +111,15 @@ impl Client {
     /// # Errors
     /// [`ClientError`]
     pub async fn status_of_member(&self, node: NodeId) -> Result<NodeStatus, ClientError> {
-        let deadline = self.deadline();
+        Ok(self.reach_member(node, self.deadline()).await?.1)
+    }
+
+    /// Opens a separate connection to a member. Its status proves that no other node answers.
+    async fn reach_member(
+        &self,
+        node: NodeId,
+        deadline: Instant,
+    ) -> Result<(Session, NodeStatus), ClientError> {
         let known = &self.link().session(deadline).await?.welcome;
         let mut members = known.members.clone();
         if members.iter().all(|(member, _)| *member != node) {
@@ -123,11 +131,11 @@ impl Client {
             let text = format!("there is no node {node}");
             return Err(ClientError::Server { code: ErrorCode::BadRequest, text });
         };
-        let status = async {
-            let session = member_session(self.link(), known, (node, address), deadline).await?;
-            ask_status(&session, deadline).await.map_err(|error| error.to_string())
-        };
-        status.await.map_err(|why| ClientError::Unavailable { why: format!("node {node}: {why}") })
+        let silent = |why| ClientError::Unavailable { why: format!("node {node}: {why}") };
+        let session = member_session(self.link(), known, (node, address), deadline).await;
+        let session = session.map_err(silent)?;
+        let status = ask_status(&session, deadline).await.map_err(|why| silent(why.to_string()))?;
+        Ok((session, status))
     }
 
     /// The members and their addresses, as reported by the connected node. With placement on, these
@@ -152,7 +160,23 @@ impl Client {
     /// # Errors
     /// [`ClientError`], including when the leader does not consider the slot lost.
     pub async fn abandon(&self, slot: u64) -> Result<(), ClientError> {
-        self.ask_done(&crate::network::session::Operation::Abandon(slot)).await
+        self.ask_done(&Operation::Abandon(slot)).await
+    }
+
+    /// Like [`Client::abandon`], but only if `node` is the leader. Use this after a recovery, when
+    /// another leader might lack records that `node` can restore. Does not retry.
+    ///
+    /// # Errors
+    /// As for [`Client::abandon`], and [`ErrorCode::NotLeader`] if `node` does not lead.
+    pub async fn abandon_on_member(&self, node: NodeId, slot: u64) -> Result<(), ClientError> {
+        let deadline = self.deadline();
+        let (session, _) = self.reach_member(node, deadline).await?;
+        match session.call(Operation::Abandon(slot), deadline).await {
+            Ok(Reply::Done) => Ok(()),
+            Ok(Reply::Failed { code, text, .. }) => Err(ClientError::Server { code, text }),
+            Ok(other) => Err(bad_answer(session.target.clone(), &other)),
+            Err(NoAnswer { why, .. }) => Err(ClientError::OutcomeUnknown { why }),
+        }
     }
 
     /// Confirms in every group that the members' clocks are correct. A clock jump is accepted
