@@ -4,7 +4,9 @@
 use std::ops::Range;
 use std::time::Duration;
 
-use loggos_client::{LOST_HEADER, LogConfig, LogId, NewRecord, Position};
+use loggos_client::{
+    ClientError, ErrorCode, LOST_HEADER, LogConfig, LogId, NewRecord, NodeId, Position,
+};
 use loggos_protocol::LimitStatus;
 
 use super::recover;
@@ -241,7 +243,7 @@ fn full_survivor_takes_the_lead_from_one_with_room_to_restore_its_records() {
 #[test]
 fn full_survivor_gives_way_while_its_copies_wait_for_an_operator() {
     let Some(disk) = small_disk() else { return };
-    let (cluster, _) = disaster_with_damage(&[HOLDER, IGNORANT], Some(&disk));
+    let (cluster, log) = disaster_with_damage(&[HOLDER, IGNORANT], Some(&disk));
     wait_for("the holder leads", || cluster.leader().filter(|index| *index == HOLDER));
     fill_holder(&cluster);
 
@@ -249,6 +251,22 @@ fn full_survivor_gives_way_while_its_copies_wait_for_an_operator() {
     cluster.client().append(&[record(0)]).unwrap();
     assert!(cluster.nodes[HOLDER].status().unwrap().disk_full);
     assert_eq!(older_copies(&cluster), LARGE_RECORDS.end - LARGE_RECORDS.start - 1);
+
+    // A request that is meant for the holder must not reach the leader, which has no copies.
+    let lost = wait_for("the leader has lost the records", || {
+        cluster.nodes[IGNORANT].status()?.damage.lost.pop()
+    });
+    let sent = cluster.client().abandon_on_member(NodeId(HOLDER as u16 + 1), lost.slot);
+    let is_refused = matches!(sent, Err(ClientError::Server { code: ErrorCode::NotLeader, .. }));
+    assert!(is_refused, "{sent:?}");
+
+    let refusal = cluster.command(&format!("log abandon --slots {}", lost.slot)).unwrap_err();
+    let (_, advice) = refusal.split_once("its disk is full, so run `loggos ").unwrap();
+    cluster.command(advice.split('`').next().unwrap()).unwrap();
+    // An operator needs longer than a full leader normally takes to give way.
+    std::thread::sleep(Duration::from_secs(4));
+    abandon_until_restored(&cluster);
+    assert_eq!(lost_numbers(&cluster, log), [LARGE_RECORDS.start]);
 }
 
 #[test]
@@ -273,14 +291,19 @@ fn damage_costs_only_the_copies_in_the_damaged_entry_or_segment() {
     });
 
     abandon_until_restored(&cluster);
+    assert_eq!(lost_numbers(&cluster, log), expected);
+}
+
+/// Those of the large records that were replaced with placeholders. The others must be intact.
+fn lost_numbers(cluster: &Cluster, log: LogId) -> Vec<u64> {
     let is_lost = |number: &u64| {
-        let read = read_own(&cluster, HOLDER, log, number - LARGE_RECORDS.start).unwrap();
+        let read = read_own(cluster, HOLDER, log, number - LARGE_RECORDS.start).unwrap();
         let found = read.iter().next().unwrap();
         let is_lost = found.headers.get(LOST_HEADER).is_some();
         assert!(is_lost || found.bytes == record(*number), "record {number}");
         is_lost
     };
-    assert_eq!(Vec::from_iter(LARGE_RECORDS.filter(is_lost)), expected);
+    LARGE_RECORDS.filter(is_lost).collect()
 }
 
 /// Starts the survivors of one log, whose first record is damaged at the holder. The other records

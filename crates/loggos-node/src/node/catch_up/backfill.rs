@@ -35,6 +35,9 @@ const REVIEW_INTERVAL: Duration = Duration::from_millis(100);
 /// How long fetching waits for older copies to be restored if none is. They may be stuck behind a
 /// record that must first be fetched or abandoned.
 const RESTORING_WAIT: Duration = Duration::from_secs(10);
+/// How long a holder that has stalled keeps the lead if it gets it again. An operator has probably
+/// transferred it, and needs time to abandon the records that block the copies.
+const OPERATOR_WAIT: Duration = Duration::from_secs(60);
 
 /// The outstanding request for slots.
 #[derive(Clone, Copy, Debug)]
@@ -85,6 +88,8 @@ pub(crate) struct Backfill {
     wait_until: Option<Instant>,
     /// When restoring counts as stalled. It is set while this replica leads.
     stalls_at: Option<Instant>,
+    /// Whether this replica led at the last review.
+    leads: bool,
     /// What the last review found, if there was anything [`Backfill::to_restore`].
     restorable: Option<Restorable>,
 }
@@ -112,6 +117,7 @@ impl Backfill {
             older_copies: 0,
             wait_until: None,
             stalls_at: None,
+            leads: false,
             restorable: None,
         }
     }
@@ -179,11 +185,12 @@ impl Backfill {
 
     /// Called after each review, to measure how long this replica has led without restoring.
     pub(crate) fn note_role(&mut self, now: Instant, leads: bool) {
-        if leads {
-            self.stalls_at.get_or_insert(now + RESTORING_WAIT);
-        } else {
-            self.stalls_at.take_if(|at| now < *at);
-        }
+        let has_led = std::mem::replace(&mut self.leads, leads);
+        self.stalls_at = match self.stalls_at {
+            None if leads => Some(now + RESTORING_WAIT),
+            Some(_) if leads && !has_led => Some(now + OPERATOR_WAIT),
+            stalls_at => stalls_at.filter(|at| leads || *at <= now),
+        };
     }
 
     pub(crate) fn is_review_due(&self, now: Instant) -> bool {
