@@ -26,6 +26,9 @@ jobs:
           # The upgrade test builds the last release.
           fetch-depth: 0
       - run: rustup toolchain install stable --profile minimal --component rustfmt,clippy
+      - uses: actions/setup-node@v4
+        with:
+          node-version-file: .node-version
       - uses: mamba-org/setup-micromamba@v2
       - uses: taiki-e/install-action@v2
         with:
