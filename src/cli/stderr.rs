@@ -462,6 +462,6 @@ mod tests {
         queue.wait_for_room(1, Duration::from_millis(20));
         assert!(began.elapsed() >= Duration::from_millis(40));
         drain(&queue, &mut 0, |_| Ok(()));
-        queue.flush(Duration::from_secs(60));
+        queue.flush(Duration::from_mins(1));
     }
 }

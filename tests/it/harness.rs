@@ -43,7 +43,7 @@ pub(crate) use settings::{number, scaled, seed_of_commit, skip};
 
 /// How long anything that must happen by itself may take: far above what it takes, so that a
 /// slow machine does not fail a test.
-pub(crate) const TEST_TIMEOUT: Duration = Duration::from_secs(60);
+pub(crate) const TEST_TIMEOUT: Duration = Duration::from_mins(1);
 /// Between two looks at something that has not happened yet.
 const LOOK_INTERVAL: Duration = Duration::from_millis(10);
 

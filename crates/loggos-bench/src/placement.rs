@@ -7,7 +7,7 @@ use serde_json::Value;
 const POLL_PAUSE: Duration = Duration::from_millis(500);
 /// The controller starts its moves in waves, so a moment without any proves nothing.
 const CALM_TIME: Duration = Duration::from_secs(2);
-const TIME_MAX: Duration = Duration::from_secs(300);
+const TIME_MAX: Duration = Duration::from_mins(5);
 
 /// Polls `status`, which returns the output of `loggos status --json`, until no replica moves,
 /// every group has its number of replicas, and the preferred leaders lead. After five minutes,

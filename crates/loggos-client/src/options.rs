@@ -69,7 +69,7 @@ impl Default for ClientOptions {
             pin_to_targets: false,
             allow_blank: false,
             exactly_once: true,
-            session_timeout: Duration::from_secs(300),
+            session_timeout: Duration::from_mins(5),
             transport: Arc::new(Tcp),
             token: None,
             client_id: None,

@@ -18,7 +18,7 @@ pub const MILLISECOND: Duration = Duration::from_millis(1);
 /// The unit of a flag in seconds.
 pub const SECOND: Duration = Duration::from_secs(1);
 /// The unit of a flag in days.
-pub const DAY: Duration = Duration::from_secs(24 * 3600);
+pub const DAY: Duration = Duration::from_hours(24);
 
 /// A number of bytes: `4096`, `64MiB`, `1.5GB`. A single letter is a binary unit, as for `dd`.
 pub fn bytes(text: &str) -> Option<u64> {

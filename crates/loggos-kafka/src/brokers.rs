@@ -44,7 +44,7 @@ const CLAIM_TIME_MAX: Duration = Duration::from_millis(500);
 const ROLL_CALL_PAUSE: Duration = Duration::from_secs(1);
 /// With placement on, a roll call includes the brokers that seem healthy only this often. Every
 /// gateway reads every mark and answer, so the traffic grows with the square of their number.
-const FULL_ROLL_CALL_INTERVAL: Duration = Duration::from_secs(600);
+const FULL_ROLL_CALL_INTERVAL: Duration = Duration::from_mins(10);
 /// How long the gateway of a running node may take to answer a liveness check. This is generous,
 /// because such a gateway disappears only if the node restarts without its Kafka port.
 const NODE_UP_TIMEOUT: Duration = Duration::from_secs(5);

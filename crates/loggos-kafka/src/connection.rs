@@ -40,7 +40,7 @@ use crate::caller::Caller;
 
 /// Idle connections are closed after this time, which is Kafka's default. Java's client closes them
 /// a minute earlier.
-const IDLE_TIME_MAX: Duration = Duration::from_secs(600);
+const IDLE_TIME_MAX: Duration = Duration::from_mins(10);
 /// After this time, a client that has not logged in is disconnected if the connection limit is hit.
 const LOGIN_GRACE: Duration = Duration::from_secs(2);
 const SMALL_RESPONSE_BYTES_MAX: usize = 32 * 1024;

@@ -277,7 +277,7 @@ fn the_history_has_every_append_with_its_own_value() {
     assert!(result.history_operations >= result.appends.ok);
     let mut values: Vec<_> = lines.iter().map(|l| l["value"].as_str().unwrap()).collect();
     values.sort_unstable();
-    assert!(values.windows(2).all(|pair| pair[0] != pair[1]));
+    assert!(values.array_windows().all(|[a, b]| a != b));
     // The operations of one process never overlap.
     let mut last = std::collections::HashMap::new();
     for pair in lines.chunks(2) {

@@ -593,7 +593,7 @@ mod tests {
     fn shares_are_even_and_whole() {
         for (connections, workers) in [(4, 1), (5, 2), (7, 3), (8, 8)] {
             let shares: Vec<_> = (0..workers).map(|w| share(connections, w, workers)).collect();
-            assert!(shares.windows(2).all(|pair| pair[0].end == pair[1].start));
+            assert!(shares.array_windows().all(|[a, b]| a.end == b.start));
             assert_eq!((shares[0].start, shares[workers - 1].end), (0, connections));
             assert!(shares.iter().all(|share| !share.is_empty()));
         }

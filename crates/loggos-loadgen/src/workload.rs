@@ -14,7 +14,7 @@ pub const CONNECTIONS_MAX: usize = 1024;
 /// The most operations in flight on one connection.
 pub(crate) const INFLIGHT_MAX: usize = 64 * 1024;
 /// The longest measured phase or warm-up.
-pub(crate) const PHASE_MAX: Duration = Duration::from_secs(7 * 24 * 3600);
+pub(crate) const PHASE_MAX: Duration = Duration::from_hours(7 * 24);
 /// The highest rate of an open loop in records a second.
 pub const RATE_PER_S_MAX: f64 = 100e6;
 /// The smallest record in bytes with which a history can be recorded: its values are unique.

@@ -414,7 +414,7 @@ fn io_error(what: &str) -> impl FnOnce(io::Error) -> IdentityError {
 fn check_request(request: &FormatRequest) -> Result<Identity, IdentityError> {
     let mut members = request.members.clone();
     members.sort_unstable_by_key(|member| member.node);
-    let distinct = members.windows(2).all(|pair| pair[0].node < pair[1].node);
+    let distinct = members.array_windows().all(|[a, b]| a.node < b.node);
     let named = members.iter().any(|member| member.node == request.node);
     let unnamed = members.iter().any(|member| member.node == NodeId(0));
     let problem = if request.cluster.is_empty() {

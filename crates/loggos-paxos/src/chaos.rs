@@ -123,10 +123,10 @@ fn heal(cluster: &mut Cluster) -> Vec<usize> {
     cluster.faults.loss_percent = 0;
     cluster.faults.delay_max = cluster.faults.delay_max.min(Duration::from_millis(10));
     let mode = cluster.rng.below(4);
-    for from in 0..count {
-        for to in 0..count {
+    for (from, links) in cluster.blocked.iter_mut().enumerate().take(count) {
+        for (to, blocked) in links.iter_mut().enumerate().take(count) {
             let (inside_from, inside_to) = (healed.contains(&from), healed.contains(&to));
-            cluster.blocked[from][to] = match (inside_from, inside_to) {
+            *blocked = match (inside_from, inside_to) {
                 (true, true) => false,
                 (false, true) => mode != 1,
                 (true, false) => mode != 2,

@@ -213,8 +213,8 @@ fn write_header(block: &mut [u8], codec: Compression, fields: [usize; 4]) {
     let length = (block.len() - RECORD_PREFIX_SIZE) as u32 | COMPRESSED_BIT;
     block[..4].copy_from_slice(&length.to_le_bytes());
     block[4] = codec as u8;
-    for (out, field) in block[5..].chunks_exact_mut(4).zip(fields) {
-        out.copy_from_slice(&(field as u32).to_le_bytes());
+    for (out, field) in block[5..].as_chunks_mut().0.iter_mut().zip(fields) {
+        *out = (field as u32).to_le_bytes();
     }
 }
 

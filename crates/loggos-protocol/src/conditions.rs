@@ -52,8 +52,7 @@ impl SessionConfig {
     pub const ENCODED_SIZE: usize = 24;
 
     /// The minimum and maximum session timeouts.
-    pub const TIMEOUTS: (Duration, Duration) =
-        (Duration::from_secs(1), Duration::from_secs(24 * 3600));
+    pub const TIMEOUTS: (Duration, Duration) = (Duration::from_secs(1), Duration::from_hours(24));
 
     /// Checks the configuration, and returns the reason if it is invalid.
     pub fn validate(&self) -> Result<(), &'static str> {
@@ -128,8 +127,8 @@ impl Retention {
     pub fn encode(&self) -> [u8; Self::ENCODED_SIZE] {
         let mut encoded = [0; Self::ENCODED_SIZE];
         let limits = [self.age_s, self.bytes, self.records];
-        for (out, limit) in encoded.chunks_exact_mut(8).zip(limits) {
-            out.copy_from_slice(&limit.unwrap_or(0).to_le_bytes());
+        for (out, limit) in encoded.as_chunks_mut().0.iter_mut().zip(limits) {
+            *out = limit.unwrap_or(0).to_le_bytes();
         }
         encoded
     }

@@ -48,10 +48,7 @@ impl FieldWriter for Vec<u8> {
         self.extend_from_slice(bytes);
     }
     fn put_text(&mut self, text: &str, max: usize) {
-        let mut end = text.len().min(max).min(u16::MAX as usize);
-        while !text.is_char_boundary(end) {
-            end -= 1;
-        }
+        let end = text.floor_char_boundary(max.min(u16::MAX as usize));
         self.put_u16(end as u16);
         self.extend_from_slice(&text.as_bytes()[..end]);
     }

@@ -55,15 +55,16 @@ impl Founding {
         if !(1..=MEMBERS_MAX).contains(&count) || rest.len() != count * MEMBER_SIZE {
             return None;
         }
-        let members: Vec<_> = rest.chunks_exact(MEMBER_SIZE).map(member).collect::<Option<_>>()?;
+        let (members, _) = rest.as_chunks::<MEMBER_SIZE>();
+        let members: Vec<_> = members.iter().map(member).collect::<Option<_>>()?;
         let cluster = ClusterId(u128::from_le_bytes(*cluster));
-        let sorted = members.windows(2).all(|pair| pair[0].0 < pair[1].0);
+        let sorted = members.array_windows().all(|[a, b]| a.0 < b.0);
         let named = members.iter().all(|(node, at)| node.0 > 0 && *at != Incarnation::NONE);
         (sorted && named && cluster.0 != 0).then_some(Founding { cluster, members })
     }
 }
 
-fn member(bytes: &[u8]) -> Option<(NodeId, Incarnation)> {
+fn member(bytes: &[u8; MEMBER_SIZE]) -> Option<(NodeId, Incarnation)> {
     let (node, rest) = bytes.split_first_chunk::<2>()?;
     let incarnation = u128::from_le_bytes(rest.try_into().ok()?);
     Some((NodeId(u16::from_le_bytes(*node)), Incarnation(incarnation)))

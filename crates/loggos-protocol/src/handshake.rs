@@ -397,7 +397,8 @@ pub fn decode_routed_hello<B: PayloadBuffer>(
     let protocol_version = fields.u16()?;
     let role = fields.u8()?;
     let cluster_known = fields.flag()?;
-    let cluster = Some(ClusterDigest(fields.u64()?)).filter(|_| cluster_known);
+    let digest = ClusterDigest(fields.u64()?);
+    let cluster = cluster_known.then_some(digest);
     let node = NodeId(fields.u16()?);
     let to = NodeId(fields.u16()?);
     let members_digest = fields.u64()?;

@@ -9,7 +9,7 @@ use std::time::Duration;
 /// The largest change of a clock's offset that does not count as a jump.
 pub const STEP_MS_MAX: u64 = 5000;
 /// How long a jump must persist before record timestamps follow it.
-pub const DATING_HOLD: Duration = Duration::from_secs(60);
+pub const DATING_HOLD: Duration = Duration::from_mins(1);
 
 /// A time of day minus the monotonic clock, in milliseconds.
 pub type Offset = i128;

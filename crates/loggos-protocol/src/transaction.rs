@@ -84,7 +84,7 @@ impl ProducerHeader {
     /// The batch, if its sequence number must be checked.
     pub fn sequenced(&self) -> Option<ProducerBatch> {
         let is_exempt = self.batch.first_sequence == ProducerHeader::UNSEQUENCED;
-        Some(self.batch).filter(|_| !(self.is_transactional && is_exempt))
+        (!self.is_transactional || !is_exempt).then_some(self.batch)
     }
 
     pub fn encode(&self) -> [u8; ProducerBatch::ENCODED_SIZE] {

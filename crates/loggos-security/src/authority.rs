@@ -18,8 +18,8 @@ use rcgen::{
 use ring::digest::{SHA256, digest};
 
 /// Certificates are backdated by this much, to allow for clock skew.
-const CLOCK_ALLOWANCE: Duration = Duration::from_secs(3600);
-const DAY: Duration = Duration::from_secs(24 * 3600);
+const CLOCK_ALLOWANCE: Duration = Duration::from_hours(1);
+const DAY: Duration = Duration::from_hours(24);
 
 /// The algorithm of the keys.
 #[derive(Clone, Copy, Debug)]

@@ -13,7 +13,7 @@ use loggos_tls::{Certificates, Destination, Pem, TlsError, TlsFiles};
 use tracing::{info, warn};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-const WARNING_INTERVAL: Duration = Duration::from_secs(6 * 3600);
+const WARNING_INTERVAL: Duration = Duration::from_hours(6);
 const DAY_S: u64 = 24 * 3600;
 /// The log and the status warn this many days before a certificate expires.
 const WARNING_DAYS: u64 = 30;

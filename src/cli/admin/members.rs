@@ -152,8 +152,8 @@ impl MemberList {
             members.push(Member { node: NodeId(node), address });
         }
         members.sort_by_key(|member| member.node);
-        match members.windows(2).find(|pair| pair[0].node == pair[1].node) {
-            Some(pair) => Err(AddressError::NodeTwice(pair[0].node)),
+        match members.array_windows().find(|[a, b]| a.node == b.node) {
+            Some([twice, _]) => Err(AddressError::NodeTwice(twice.node)),
             None => Ok(MemberList(members)),
         }
     }

@@ -346,7 +346,7 @@ impl ServeArgs {
             priority: self.priority,
             verify_at_start: self.verify_at_start,
             scrub_interval: (self.scrub_days > 0.0)
-                .then(|| Duration::from_secs(24 * 3600).mul_f64(self.scrub_days)),
+                .then(|| Duration::from_hours(24).mul_f64(self.scrub_days)),
             preallocate_bytes: self.preallocate_bytes,
             scan_bytes_per_s: self.scan_bytes_per_s,
             held_bytes: self.held_bytes,

@@ -10,7 +10,7 @@ use loggos_flags::{bytes, duration, item};
 pub(crate) struct Limit(pub Option<u64>);
 
 /// 500 years are as good as forever, and can still be added to any clock.
-const TIME_MAX: Duration = Duration::from_secs(500 * 365 * 24 * 3600);
+const TIME_MAX: Duration = Duration::from_hours(500 * 365 * 24);
 
 /// A length of time, in seconds unless it has a unit.
 pub(super) fn seconds(text: &str) -> Result<Duration, String> {

@@ -20,7 +20,7 @@ use crate::cli::error::CliError;
 use crate::cli::options::FormatOptions;
 
 /// How long the node keeps trying to found the cluster while members are missing.
-const FOUNDING_TIMEOUT: Duration = Duration::from_secs(3600);
+const FOUNDING_TIMEOUT: Duration = Duration::from_hours(1);
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Whether the directory lacks an identity. Formatting still refuses one that holds other files.

@@ -24,7 +24,7 @@ use nodes::{Nodes, POLL_INTERVAL};
 
 const KAFKA_DEFAULT: &str = "127.0.0.1:9092";
 /// How long the nodes may take to open their logs and elect a leader.
-const START_TIMEOUT: Duration = Duration::from_secs(120);
+const START_TIMEOUT: Duration = Duration::from_mins(2);
 /// Short enough that Ctrl-C, or a node that cannot start, is noticed quickly.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
 

@@ -31,7 +31,7 @@ use crate::cli::error::CliError;
 use crate::cli::options::ServeOptions;
 
 /// How long the node keeps trying while the cluster is unavailable.
-const JOIN_TIMEOUT: Duration = Duration::from_secs(120);
+const JOIN_TIMEOUT: Duration = Duration::from_mins(2);
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// The identity lists as many other nodes as a replica may have peers, to reserve connections.
 const PEERS_MAX: usize = 5;

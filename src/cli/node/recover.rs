@@ -87,10 +87,11 @@ fn lost_in_all(copies: &[&LogPositions]) -> Vec<PositionRange> {
     let edges = edges.chain(copies.iter().flat_map(|copy| [copy.first, copy.tail]));
     let edges = Vec::from_iter(BTreeSet::from_iter(edges.filter(|edge| *edge >= kept_from)));
     let mut lost: Vec<PositionRange> = Vec::new();
-    for pair in edges.windows(2).filter(|pair| !copies.iter().any(|copy| copy.holds(pair[0]))) {
+    let is_lost = |position| !copies.iter().any(|copy| copy.holds(position));
+    for &[first, end] in edges.array_windows().filter(|[first, _]| is_lost(*first)) {
         match lost.last_mut() {
-            Some(before) if before.last + 1 == pair[0] => before.last = pair[1] - 1,
-            _ => lost.push(PositionRange { first: pair[0], last: pair[1] - 1 }),
+            Some(before) if before.last + 1 == first => before.last = end - 1,
+            _ => lost.push(PositionRange { first, last: end - 1 }),
         }
     }
     lost

@@ -171,7 +171,7 @@ fn without_descriptors_nobody_spins_and_connections_are_taken_afterwards() {
         let next = |word: &str| {
             let mut said = Vec::new();
             while said.last().is_none_or(|line: &String| !line.contains(word)) {
-                said.push(lines.recv_timeout(Duration::from_secs(60)).expect(word));
+                said.push(lines.recv_timeout(Duration::from_mins(1)).expect(word));
             }
             said
         };

@@ -47,7 +47,7 @@ fn check_order(exactly_once: bool) {
         });
     cluster.wait_until_equal();
     let log = read_all(&cluster.nodes[0].address);
-    assert_eq!(log.windows(2).filter(|pair| pair[0] >= pair[1]).count(), 0, "out of order");
+    assert_eq!(log.array_windows().filter(|[a, b]| a >= b).count(), 0, "out of order");
     assert!(acknowledged.len() > 2 * CALLS);
     assert!(acknowledged.iter().all(|(position, record)| log[position.0 as usize] == *record));
 }

@@ -146,8 +146,8 @@ fn a_disk_of_a_cluster_of_the_same_name_is_refused() {
     old.nodes[0].wait_for_log("of the same name");
     append(&old, "new", 3);
     assert_eq!(old.nodes[2].status().expect("it runs").tail, 50, "it learns nothing");
-    for index in 0..2 {
-        let log = read_all(&old.nodes[index].address);
+    for node in &old.nodes[..2] {
+        let log = read_all(&node.address);
         assert!(log.iter().all(|record| record.starts_with(b"new-")), "{log:?}");
     }
     // Its own disk is let in again.
@@ -170,12 +170,12 @@ fn blank_nodes_wait_and_say_so() {
     let said = String::from_utf8_lossy(&init.stderr).into_owned();
     let third = &cluster.nodes[2].address;
     assert!(said.contains("member 3 at") && said.contains(third), "{said}");
-    for index in 0..2 {
-        let status = cluster.nodes[index].status().expect("it answers");
+    for node in &cluster.nodes[..2] {
+        let status = node.status().expect("it answers");
         assert_eq!(status.role, RoleStatus::Blank);
-        let answer = try_append(&cluster.nodes[index].address);
+        let answer = try_append(&node.address);
         assert!(answer.as_ref().is_err_and(|why| why.contains("loggos init")), "{answer:?}");
-        assert!(cluster.nodes[index].log().contains("waits for the cluster to be founded"));
+        assert!(node.log().contains("waits for the cluster to be founded"));
     }
     let shown = run(&["status", "--target", &targets]);
     let shown = String::from_utf8_lossy(&shown.stdout).into_owned();
@@ -316,8 +316,8 @@ fn a_wiped_majority_waits() {
     let init = cluster.init(&cluster.nodes[1].address);
     assert_eq!(init.status.code(), Some(3), "{init:?}");
     assert_eq!(cluster.leader(), None);
-    for index in 0..3 {
-        let answer = try_append(&cluster.nodes[index].address);
+    for node in &cluster.nodes[..3] {
+        let answer = try_append(&node.address);
         assert!(answer.is_err(), "{answer:?}");
     }
     for (index, kept) in [1, 2].into_iter().zip(kept) {

@@ -98,7 +98,7 @@ fn sorted_gaps(seen: &Seen, intervals: &[(Instant, Instant)]) -> Vec<Duration> {
         at.retain(|at| (from..=to).contains(at));
         at.extend([from, to]);
         at.sort_unstable();
-        gaps.push(at.windows(2).map(|pair| pair[1] - pair[0]).max().unwrap_or_default());
+        gaps.push(at.array_windows().map(|&[a, b]| b - a).max().unwrap_or_default());
     }
     gaps.sort_unstable();
     gaps

@@ -329,7 +329,7 @@ fn a_replica_that_is_behind_does_not_deny_the_current_fence() {
 
 fn prepare_space(root: &Holder, name: &str) {
     let space = root.space(name);
-    root.must(space.grant(LEASE, Duration::from_secs(600)));
+    root.must(space.grant(LEASE, Duration::from_mins(10)));
     root.must(space.txn(Txn::of(Put::new("k", "old").with_lease(LEASE))));
 }
 
@@ -356,7 +356,7 @@ fn native_requests_on_keys() {
             by.native(by.space(space).txn(Txn { compares, ..Txn::of(Put::new("k", "new")) }))
         }),
         row(&[&[Append]], &["leases"], |by, space| {
-            by.native(by.space(space).grant(LeaseId::NONE, Duration::from_secs(600)))
+            by.native(by.space(space).grant(LeaseId::NONE, Duration::from_mins(10)))
         }),
         row(&[&[Append]], &[], |by, space| by.native(by.space(space).keep_alive(LEASE))),
         row(&[&[Append]], &["keys", "leases"], |by, space| {

@@ -88,7 +88,7 @@ fn readers_wait_for_an_open_transaction_and_status_shows_it() {
     let cluster = start(1);
     let client = cluster.client();
     let logs = create_logs(&client);
-    let user = leave_open(&client, &logs, Duration::from_secs(3600));
+    let user = leave_open(&client, &logs, Duration::from_hours(1));
     let log = client.of_log(logs[1]);
     log.append(&["behind"]).unwrap();
 
@@ -226,7 +226,7 @@ fn a_backup_has_the_transactions_of_an_added_group_whole() {
     let (client, set, names) = (cluster.client(), folder.path().display(), ["a", "b", "c"]);
     let logs = names.map(|name| client.create_log(&LogConfig::named(name)).unwrap());
     assert_eq!(BTreeSet::from_iter(logs.map(LogId::group)).len(), 2);
-    let user = leave_open_at(&client, GroupId(0), &logs, Duration::from_secs(3600));
+    let user = leave_open_at(&client, GroupId(0), &logs, Duration::from_hours(1));
     // The added group decides this one.
     let added_first = BTreeSet::from(logs).into_iter().rev();
     client.block_on(async |client| {
@@ -254,7 +254,7 @@ fn a_backup_has_the_transactions_of_an_added_group_whole() {
 fn a_client_cannot_choose_the_producer_id_of_another() {
     let cluster = start(1);
     let client = cluster.client();
-    let victim = leave_open(&client, &create_logs(&client), Duration::from_secs(3600));
+    let victim = leave_open(&client, &create_logs(&client), Duration::from_hours(1));
     for nonce in [1, victim.producer] {
         let claim = Claim { nonce, timeout_ms: 1000, expected: None };
         let claim = TransactionChange::Claim(format!("native/{nonce}"), claim);
@@ -289,7 +289,7 @@ fn an_operator_aborts_a_transaction() {
     let cluster = start(1);
     let client = cluster.client();
     let logs = create_logs(&client);
-    leave_open(&client, &logs, Duration::from_secs(3600));
+    leave_open(&client, &logs, Duration::from_hours(1));
     cluster.command("transactions --abort app").unwrap();
     assert!(logs.iter().all(|log| read(&client, *log).is_empty()));
     let again = cluster.command("transactions --abort app").unwrap_err();
@@ -434,7 +434,7 @@ fn the_json_api_appends_to_several_logs_or_to_none() {
     let outcome = send(address, "POST /api/v1/transactions/outcome?id=native/0/1", &json!({}));
     assert_eq!(outcome.ok(), json!({"committed": null}));
 
-    leave_open_at(&client, GroupId(0), &logs, Duration::from_secs(3600));
+    leave_open_at(&client, GroupId(0), &logs, Duration::from_hours(1));
     let waited = get(address, "/api/v1/logs/b/records?from=1&wait_ms=20").ok();
     assert_eq!((&waited["records"], &waited["next"]), (&json!([]), &json!(1)));
 }

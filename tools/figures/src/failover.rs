@@ -126,7 +126,7 @@ fn readme(command: &str, started: &str, sizes: &[ClusterKills]) -> String {
 /// The longest gap between returns, in nanoseconds, and how many returned well.
 pub fn longest_gap(mut returned: Vec<u64>) -> (u64, usize) {
     returned.sort_unstable();
-    let gaps = returned.windows(2).map(|pair| pair[1] - pair[0]);
+    let gaps = returned.array_windows().map(|&[a, b]| b - a);
     (gaps.max().unwrap_or(0), returned.len())
 }
 

@@ -12,7 +12,7 @@ use std::process::{Child, Command, ExitStatus, Output, Stdio};
 use std::time::{Duration, Instant};
 
 /// The longest that a host may take to clean up by itself when nobody reaches it any more.
-const SILENCE_MAX: Duration = Duration::from_secs(60);
+const SILENCE_MAX: Duration = Duration::from_mins(1);
 
 /// The binary that `FIGURES_TEST_LOGGOS` names, or else a debug build.
 fn loggos() -> PathBuf {

@@ -62,9 +62,9 @@ impl<'a> Selection<'a> {
         let mut ends = BTreeMap::new();
         // A log that is missing from one point is copied afresh if it returns.
         let mut added = BTreeSet::new();
-        for pair in points[passed.saturating_sub(1)..].windows(2) {
-            let (before, after) = (pair[0].log_ids(), pair[1].log_ids());
-            added.extend(after.difference(&before).map(|log| (pair[1].number, *log)));
+        for [previous, point] in points[passed.saturating_sub(1)..].array_windows() {
+            let (before, after) = (previous.log_ids(), point.log_ids());
+            added.extend(after.difference(&before).map(|log| (point.number, *log)));
         }
         let all_later = points[passed..]
             .iter()

@@ -22,7 +22,7 @@ pub(super) const SCRIPT: &str = concat!(
     r#"cd "$dir" && timeout 600 head -c "$size" >loggos && [ $(wc -c <loggos) = "$size" ] && "#,
     r#"chmod +x loggos && ./loggos --version && ./loggos bench host'"#,
 );
-const COPY_TIME_MAX: Duration = Duration::from_secs(600);
+const COPY_TIME_MAX: Duration = Duration::from_mins(10);
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(2);
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The name of an optional clean-up script in the session's directory. The host runs it before

@@ -38,7 +38,7 @@ pub struct ChangeOptions {
 
 impl Default for ChangeOptions {
     fn default() -> ChangeOptions {
-        ChangeOptions { if_epoch: None, wait: Duration::from_secs(3600) }
+        ChangeOptions { if_epoch: None, wait: Duration::from_hours(1) }
     }
 }
 

@@ -309,7 +309,7 @@ mod tests {
         block
     }
 
-    const TIMEOUT: Duration = Duration::from_secs(3600);
+    const TIMEOUT: Duration = Duration::from_hours(1);
 
     /// Queues appends, each given by its log and its records.
     fn backlog_of(appends: &[(u32, &str)]) -> (VecDeque<Job>, Answers) {

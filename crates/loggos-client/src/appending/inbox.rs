@@ -166,7 +166,7 @@ mod tests {
     async fn waiting_calls_keep_their_places_without_being_polled() {
         let (sender, mut receiver) = channel(2);
         let call = |item| {
-            let mut call = Box::pin(sender.send(item, Instant::now() + Duration::from_secs(60)));
+            let mut call = Box::pin(sender.send(item, Instant::now() + Duration::from_mins(1)));
             _ = call.as_mut().poll(&mut Context::from_waker(Waker::noop()));
             call
         };

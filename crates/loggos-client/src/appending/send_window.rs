@@ -65,7 +65,7 @@ mod tests {
         for commit in [100, 2].map(Duration::from_millis) {
             let mut window = SendWindow::new(Duration::from_secs(8));
             let (mut now, mut sent) = (Duration::ZERO, VecDeque::new());
-            while now < Duration::from_secs(60) {
+            while now < Duration::from_mins(1) {
                 while window.has_room(sent.len() * BYTES) {
                     sent.push_back(now);
                 }

@@ -91,7 +91,7 @@ impl<T> Slab<T> {
     pub(crate) fn expected(&self, id: RequestId) -> Option<Expected> {
         let entry = self.entries.get(id.0 as u32 as usize)?;
         let (_, expected) = entry.pending.as_ref()?;
-        Some(*expected).filter(|_| entry.generation == (id.0 >> 32) as u32)
+        (entry.generation == (id.0 >> 32) as u32).then_some(*expected)
     }
 
     pub(crate) fn tag(&self, id: RequestId) -> Option<&T> {

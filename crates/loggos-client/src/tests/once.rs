@@ -208,7 +208,7 @@ async fn a_queue_timeout_extends_the_deadline_only_while_appends_succeed() {
     });
     let options = ClientOptions { operation_timeout: Duration::from_secs(2), ..once() };
     let client = Client::connect([address], options).await.unwrap();
-    let client = client.with_queue_timeout(Duration::from_secs(3600));
+    let client = client.with_queue_timeout(Duration::from_hours(1));
     // Each append fills a run.
     let mut block = Vec::new();
     push_record(&mut block, &[7; 60_000]);

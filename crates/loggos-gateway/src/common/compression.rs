@@ -6,7 +6,7 @@ use loggos_client::{Client, Compression};
 use tokio::time::sleep;
 
 const RETRY_PAUSE_MIN: Duration = Duration::from_millis(500);
-const RETRY_PAUSE_MAX: Duration = Duration::from_secs(60);
+const RETRY_PAUSE_MAX: Duration = Duration::from_mins(1);
 
 /// Tries until it succeeds. Meanwhile the client appends without compression, so a member that is
 /// down or too old does not keep the gateway from serving.

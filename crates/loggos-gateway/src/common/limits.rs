@@ -78,7 +78,7 @@ pub(crate) const LOG_NAMES_MAX: usize = 4096;
 /// How long an operation of the cluster may take, retries over a failover included.
 pub(crate) const OPERATION_TIME_MAX: Duration = Duration::from_secs(10);
 /// How long a read may wait for the next record.
-pub(crate) const READ_WAIT_MAX: Duration = Duration::from_secs(60);
+pub(crate) const READ_WAIT_MAX: Duration = Duration::from_mins(1);
 /// The timeout for receiving a request's headers.
 pub(crate) const HEADER_TIME_MAX: Duration = Duration::from_secs(10);
 /// The timeout for receiving a request's body.
@@ -86,7 +86,7 @@ pub(crate) const BODY_TIME_MAX: Duration = Duration::from_secs(30);
 /// A connection whose client reads nothing for this long is closed.
 pub(crate) const WRITE_STALL_MAX: Duration = Duration::from_secs(30);
 /// A connection without a request for this long is closed.
-pub(crate) const IDLE_TIME_MAX: Duration = Duration::from_secs(300);
+pub(crate) const IDLE_TIME_MAX: Duration = Duration::from_mins(5);
 /// The interval between heartbeats to an idle subscriber.
 pub(crate) const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(10);
 /// How long a request waits for the first connection to the cluster.
@@ -97,7 +97,7 @@ pub(crate) const STATUS_AGE_MAX: Duration = Duration::from_millis(500);
 /// How long a report of Kafka's consumer groups is reused.
 pub(crate) const KAFKA_GROUPS_AGE_MAX: Duration = Duration::from_secs(1);
 /// How long a browser may cache the response to a CORS preflight request.
-pub(crate) const PREFLIGHT_AGE_MAX: Duration = Duration::from_secs(600);
+pub(crate) const PREFLIGHT_AGE_MAX: Duration = Duration::from_mins(10);
 /// The time between two samples of the cluster's history.
 pub(crate) const HISTORY_INTERVAL: Duration = Duration::from_secs(10);
 /// The history keeps the samples of one hour.

@@ -18,8 +18,8 @@ pub(super) struct Metadata {
 fn parse_timeout(text: &str) -> Option<Duration> {
     let (digits, unit) = text.split_at_checked(text.len().checked_sub(1)?)?;
     let unit = match unit {
-        "H" => Duration::from_secs(3600),
-        "M" => Duration::from_secs(60),
+        "H" => Duration::from_hours(1),
+        "M" => Duration::from_mins(1),
         "S" => Duration::from_secs(1),
         "m" => Duration::from_millis(1),
         "u" => Duration::from_micros(1),
@@ -69,7 +69,7 @@ mod tests {
     #[test]
     fn timeouts_have_a_unit_and_at_most_eight_digits() {
         for text in ["2M", "120S", "120000m"] {
-            assert_eq!(parse_timeout(text), Some(Duration::from_secs(120)), "{text}");
+            assert_eq!(parse_timeout(text), Some(Duration::from_mins(2)), "{text}");
         }
         for text in ["", "5", "S", "5s", "-1S", "120000000u"] {
             assert_eq!(parse_timeout(text), None, "{text}");

@@ -17,7 +17,7 @@ use super::messages::{
 };
 
 /// The TTL of the lease granted to a request that has none, as in etcd. It is never renewed.
-const DEFAULT_TTL: Duration = Duration::from_secs(60);
+const DEFAULT_TTL: Duration = Duration::from_mins(1);
 
 pub(super) async fn campaign(
     at: Context,

@@ -39,7 +39,7 @@ use crate::common::request::{check_record_count, is_json};
 const PROTO_BYTES_MAX: usize = 2 * RECORD_BATCH_MAX.bytes + 16 * RECORD_BATCH_MAX.count;
 const ACK_FRAME_BYTES_ESTIMATE: usize = 64;
 /// An append session ends after this long without a batch. SDKs then open another one.
-const SESSION_IDLE_MAX: Duration = Duration::from_secs(3600);
+const SESSION_IDLE_MAX: Duration = Duration::from_hours(1);
 
 pub(super) async fn append(
     service: Shared,

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant, UNIX_EPOCH};
 use loggos_protocol::steady_clock::{DATING_HOLD, SteadyClock, offset_of, time_ms_of};
 
 /// For this long after a start or a jump, the time of day alone deletes nothing.
-const DELETING_HOLD: Duration = Duration::from_secs(3600);
+const DELETING_HOLD: Duration = Duration::from_hours(1);
 
 static STARTED: LazyLock<Instant> = LazyLock::new(Instant::now);
 static CLOCK: Mutex<Clock> = Mutex::new(Clock::new());
@@ -67,7 +67,7 @@ pub(super) fn now_ms() -> u64 {
 mod tests {
     use super::*;
 
-    const DAY: Duration = Duration::from_secs(24 * 3600);
+    const DAY: Duration = Duration::from_hours(24);
     const YEAR_MS: u64 = 365 * DAY.as_millis() as u64;
 
     fn read_at(clock: &mut Clock, seconds: u64, ahead_ms: u64) -> Reading {

@@ -63,7 +63,8 @@ pub(super) async fn read(
     let key = grant.stream(Operation::Read, &path)?;
     let (request, app) = (request?, &service.store.app);
     let (timeline, reader) = begin(&service.store, &grant, &key, &uri, &request).await?;
-    let of_cursors = Some(timeline.check(cursors.resumed)?).filter(|_| cursors.are_wanted);
+    let checked = timeline.check(cursors.resumed)?;
+    let of_cursors = cursors.are_wanted.then_some(checked);
     let mut stop = app.stop.clone();
     let (content_type, encoding) = match request {
         ReadRequest::Unary { format, response_mime, .. } => {

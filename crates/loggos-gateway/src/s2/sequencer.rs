@@ -30,7 +30,7 @@ use crate::common::limits::{OPERATION_TIME_MAX, QUEUED_BYTES_MAX};
 /// The memory charged for a job in addition to its records.
 const JOB_BYTES: u32 = 1024;
 /// A sequencer without work ends after this long.
-const IDLE_MAX: Duration = Duration::from_secs(60);
+const IDLE_MAX: Duration = Duration::from_mins(1);
 /// A fenced sequencer backs off for a multiple, in this range, of the time it took to acquire the
 /// stream.
 const BACKOFF_FACTORS: std::ops::Range<u64> = 2..8;

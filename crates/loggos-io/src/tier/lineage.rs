@@ -199,7 +199,7 @@ impl Lineage {
 }
 
 fn take_pairs<T>(from: &mut Reader<'_>, make: fn(u64, u64) -> T) -> Option<Vec<T>> {
-    Some(Vec::<u64>::take(from)?.chunks_exact(2).map(|pair| make(pair[0], pair[1])).collect())
+    Some(Vec::<u64>::take(from)?.as_chunks().0.iter().map(|&[a, b]| make(a, b)).collect())
 }
 
 #[cfg(test)]

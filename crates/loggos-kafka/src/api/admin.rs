@@ -16,7 +16,7 @@ const CHANGES_MAX: usize = 10_000;
 /// The time limit for all changes of a request. The request's own timeout is ignored, because
 /// clients often set it to zero. After a timeout, changes that are already in the topic catalog are
 /// finished in the background.
-const TIME_MAX: Duration = Duration::from_secs(60);
+const TIME_MAX: Duration = Duration::from_mins(1);
 
 /// Runs `change` on each item, and returns one result per distinct key, in request order. A key
 /// that occurs more than once gets an error instead.

@@ -35,7 +35,7 @@ const RESPONSE_BYTES_MIN: usize = 16 << 10;
 /// The maximum number of concurrent lookups of partition bounds per fetch. Concurrent lookups share
 /// a round trip to the quorum.
 const LOOKUPS_MAX: usize = 256;
-const WAIT_MAX: Duration = Duration::from_secs(60);
+const WAIT_MAX: Duration = Duration::from_mins(1);
 /// The initial delay before a fetch reads again after finding some records, but less than
 /// `bytes_min`. The delay doubles each time.
 const REREAD_INTERVAL: Duration = Duration::from_millis(20);

@@ -28,7 +28,7 @@ const STATUS_TIME_MAX: Duration = Duration::from_secs(5);
 /// The pause between two questions to a remote group doubles up to this, while nothing changes.
 const PAUSE_MAX: Duration = Duration::from_secs(2);
 /// How long the view of a remote group is kept without any doubt, and while a member is down.
-const VIEW_AGE_MAX: Duration = Duration::from_secs(120);
+const VIEW_AGE_MAX: Duration = Duration::from_mins(2);
 const DEGRADED_VIEW_AGE_MAX: Duration = Duration::from_secs(10);
 
 /// The groups whose views should be fetched again.

@@ -29,7 +29,7 @@ const SMALL_REQUEST_BYTES_MAX: usize = 16 * 1024;
 /// How long a client may hold memory that other clients are waiting for.
 const CONTENDED_TIME_MAX: Duration = Duration::from_secs(5);
 /// The time limit for a transfer while no other client is waiting for its memory.
-const TRANSFER_TIME_MAX: Duration = Duration::from_secs(300);
+const TRANSFER_TIME_MAX: Duration = Duration::from_mins(5);
 const READ_BYTES: usize = 8 * 1024;
 const SLICES_MAX: usize = 256;
 

@@ -19,7 +19,7 @@ use super::step::{Effects, Step};
 use crate::error::Code;
 
 /// How often offsets are checked for expiry, and the clock is stored.
-const SWEEP_INTERVAL: Duration = Duration::from_secs(10 * 60);
+const SWEEP_INTERVAL: Duration = Duration::from_mins(10);
 /// The maximum length of a consumer group's name, which is stored in each of its records.
 pub(crate) const NAME_BYTES_MAX: usize = 1024;
 

@@ -12,7 +12,7 @@ use super::step::Step;
 use crate::error::Code;
 
 /// How long a consumer group with neither members nor offsets is kept before it is deleted.
-const LINGER: Duration = Duration::from_secs(10 * 60);
+const LINGER: Duration = Duration::from_mins(10);
 /// The estimated memory use of a consumer group, excluding its members and offsets.
 const GROUP_BYTES: usize = 2048;
 

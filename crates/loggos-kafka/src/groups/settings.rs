@@ -25,9 +25,9 @@ pub struct Settings {
 impl Default for Settings {
     fn default() -> Settings {
         Settings {
-            session_timeouts: Duration::from_secs(1)..=Duration::from_secs(30 * 60),
+            session_timeouts: Duration::from_secs(1)..=Duration::from_mins(30),
             initial_delay: Duration::from_secs(3),
-            retention: Duration::from_secs(7 * 24 * 60 * 60),
+            retention: Duration::from_hours(7 * 24),
             bytes_max: 32 << 20,
             slack_bytes: 512 << 10,
             append_bytes: 256 << 10,

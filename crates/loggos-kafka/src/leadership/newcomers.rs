@@ -17,7 +17,7 @@ use tokio::time::Instant;
 /// The maximum number of refused producers tracked per Paxos group. Others are refused until
 /// entries expire.
 const ENTRIES_MAX: usize = 16 * 1024;
-const KEPT_FOR: Duration = Duration::from_secs(60);
+const KEPT_FOR: Duration = Duration::from_mins(1);
 /// How long a log that has never had a record keeps refusing a non-zero first sequence. Such a log
 /// has lost producer state only if the topic was re-created, so the real first batch is probably
 /// still coming.

@@ -187,7 +187,7 @@ mod tests {
     #[test]
     fn a_message_in_time_is_read_and_what_announces_too_much_is_not() {
         let (near, far) = pair();
-        let timeout = Duration::from_secs(60);
+        let timeout = Duration::from_mins(1);
         write_within(&near, &Message::Ready { workers: 3 }, &[], timeout).unwrap();
         let (read, _) = read_within(&far, HANDSHAKE, timeout).unwrap();
         assert!(matches!(read, Message::Ready { workers: 3 }), "{read:?}");

@@ -32,7 +32,7 @@ const COORDINATORS_MAX: usize = 16;
 /// How often to check for a phase change during a run.
 const WAKE_INTERVAL: Duration = Duration::from_millis(50);
 /// The longest start delay that an agent accepts.
-const DELAY_MAX: Duration = Duration::from_secs(60);
+const DELAY_MAX: Duration = Duration::from_mins(1);
 
 /// Serves coordinators on `listener`, using `cpus` processors and the `io` backend. Returns at the
 /// first connection after `stop` is set. `note` receives the log messages.

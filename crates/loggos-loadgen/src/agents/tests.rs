@@ -54,13 +54,13 @@ impl Agent {
 
     fn connect(&self) -> TcpStream {
         let stream = TcpStream::connect(&self.address).unwrap();
-        stream.set_read_timeout(Some(Duration::from_secs(60))).unwrap();
+        stream.set_read_timeout(Some(Duration::from_mins(1))).unwrap();
         stream
     }
 
     /// Waits for a note with `word` in it.
     fn noted(&self, word: &str) {
-        while !self.notes.recv_timeout(Duration::from_secs(60)).unwrap().contains(word) {}
+        while !self.notes.recv_timeout(Duration::from_mins(1)).unwrap().contains(word) {}
     }
 }
 
@@ -308,7 +308,7 @@ fn an_agent_that_dies_in_the_run_ends_it_without_a_report() {
         assert!(matches!(said, Message::Start { .. }), "{said:?}");
     });
     // The run is far longer than the test, so only the agent's failure can end it.
-    let long = Workload { duration: Duration::from_secs(3600), ..workload() };
+    let long = Workload { duration: Duration::from_hours(1), ..workload() };
     let error = run_on(&[&good.address, &address], &server, long).unwrap_err();
     dying.join().unwrap();
     match &error {
@@ -399,7 +399,7 @@ fn what_an_agent_cannot_have_counted_is_refused() {
 fn a_wish_to_stop_lets_the_agents_go() {
     let (server, agent) = (null_server(), Agent::start());
     let stop = Arc::new(AtomicBool::new(true));
-    let long = Workload { duration: Duration::from_secs(3600), ..workload() };
+    let long = Workload { duration: Duration::from_hours(1), ..workload() };
     let error = run_with(&[&agent.address], &server, long, &stop).unwrap_err();
     assert!(error.to_string().contains("interrupted"), "{error}");
     agent.noted("cancelled");

@@ -393,7 +393,7 @@ mod tests {
         let client =
             Client::connect([server.address().to_string()], ClientOptions::default()).unwrap();
         let mut stranger = TcpStream::connect(server.address()).unwrap();
-        stranger.set_read_timeout(Some(Duration::from_secs(60))).unwrap();
+        stranger.set_read_timeout(Some(Duration::from_mins(1))).unwrap();
         stranger.write_all(b"GET / HTTP/1.1\r\n\r\n").unwrap();
         let mut answer = Vec::new();
         // The server closes without a reply. Unread input may turn the close into a reset.

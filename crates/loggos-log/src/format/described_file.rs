@@ -15,10 +15,7 @@ use crate::error::LogError;
 /// Writes `text` at offset `at`, preceded by its size. Text that would extend past `end` is
 /// truncated at a character boundary.
 pub(crate) fn put_text(block: &mut [u8], at: usize, end: usize, text: &str) {
-    let mut size = text.len().min(end - at);
-    while !text.is_char_boundary(size) {
-        size -= 1;
-    }
+    let size = text.floor_char_boundary(end - at);
     put_u32(block, at - 4, size as u32);
     block[at..at + size].copy_from_slice(&text.as_bytes()[..size]);
 }

@@ -111,7 +111,7 @@ pub(crate) fn encode(trailer: &Trailer, entries: &[IndexEntry], out: &mut [u8]) 
     let size = trailer.size();
     let out = &mut out[..size];
     out.fill(0);
-    for (row, entry) in out.chunks_exact_mut(ROW_SIZE).zip(entries) {
+    for (row, entry) in out.as_chunks_mut::<ROW_SIZE>().0.iter_mut().zip(entries) {
         let state = match entry.state {
             EntryState::Applied => STATE_APPLIED,
             EntryState::Replaced => STATE_REPLACED,
@@ -199,11 +199,11 @@ pub(crate) fn decode_rows(
     if trailer.first_sequence.checked_add(trailer.count.into()).is_none() {
         return Err("the index footer's sequences overflow".into());
     }
-    let rows = bytes.chunks_exact(ROW_SIZE).take(trailer.count as usize).map(decode_row);
+    let rows = bytes.as_chunks().0.iter().take(trailer.count as usize).map(decode_row);
     Ok((trailer, rows.collect::<Result<_, _>>()?))
 }
 
-fn decode_row(row: &[u8]) -> Result<IndexEntry, String> {
+fn decode_row(row: &[u8; ROW_SIZE]) -> Result<IndexEntry, String> {
     let entry = IndexEntry {
         slot: get_slot(row, 0)?,
         ballot: Ballot { round: get_u64(row, 8), node: NodeId(get_u16(row, 36)) },
@@ -252,8 +252,8 @@ fn encode_section(entries: &[IndexEntry], out: &mut [u8]) {
         put_u32(bytes, 8, layout.refused.len() as u32);
         put_u64(bytes, 12, layout.timestamp_ms);
         let (spans, refused) = bytes[HEAD_SIZE..].split_at_mut(others * SPAN_SIZE);
-        for (out, span) in spans.chunks_exact_mut(SPAN_SIZE).zip(other_spans(layout)) {
-            out.copy_from_slice(&encode_span(span));
+        for (out, span) in spans.as_chunks_mut().0.iter_mut().zip(other_spans(layout)) {
+            *out = encode_span(span);
         }
         refused.copy_from_slice(&layout.refused);
         rest = behind;

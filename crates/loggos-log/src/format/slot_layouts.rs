@@ -58,7 +58,7 @@ pub(crate) fn layout_bytes(layout: &SlotLayout) -> usize {
 
 pub(crate) fn check(layout: &SlotLayout) -> Result<(), &'static str> {
     let spans = &layout.spans;
-    if spans.windows(2).any(|pair| pair[0].log >= pair[1].log) {
+    if spans.array_windows().any(|[a, b]| a.log >= b.log) {
         return Err("the spans of a slot layout are not sorted by log");
     }
     if spans.iter().any(|span| span.records == 0) {
@@ -110,7 +110,7 @@ pub(crate) fn encode_span(span: &Span) -> [u8; SPAN_SIZE] {
 
 /// Decodes consecutive spans of [`SPAN_SIZE`] bytes each.
 pub(crate) fn decode_spans(bytes: &[u8]) -> impl Iterator<Item = Span> + Clone {
-    bytes.chunks_exact(SPAN_SIZE).map(|bytes| Span {
+    bytes.as_chunks::<SPAN_SIZE>().0.iter().map(|bytes| Span {
         log: LogId(get_u32(bytes, 0)),
         records: get_u32(bytes, 4),
         first: Position(get_u64(bytes, 8)),

@@ -126,7 +126,7 @@ pub(crate) fn decode_pages(
     pages: Range<u32>,
     options: &LogOptions,
 ) -> Result<Vec<u8>, String> {
-    let mut blocks = bytes.chunks_exact(BLOCK_SIZE);
+    let mut blocks = bytes.as_chunks::<BLOCK_SIZE>().0.iter();
     let mut out = Vec::with_capacity(bytes.len());
     for page in pages {
         let block = blocks.next().ok_or("the file is cut off")?;
@@ -245,7 +245,7 @@ pub(crate) fn decode_outlines(
         let (head, rest) = bytes.split_at_checked(OUTLINE_HEAD_SIZE).ok_or(CUT_OFF)?;
         let (ranges, rest) =
             rest.split_at_checked(get_u32(head, 60) as usize * 16).ok_or(CUT_OFF)?;
-        let range = |bytes| Ok((get_slot(bytes, 0)?, get_slot(bytes, 8)?));
+        let range = |bytes: &[u8; 16]| Ok((get_slot(bytes, 0)?, get_slot(bytes, 8)?));
         let outline = SegmentOutline {
             number: get_u64(head, 0),
             first_sequence: get_u64(head, 8),
@@ -257,7 +257,7 @@ pub(crate) fn decode_outlines(
             tail: get_u32(head, 48).into(),
             footer_bytes: get_u32(head, 52),
             last: Checksum(get_u32(head, 56)),
-            applied: ranges.chunks_exact(16).map(range).collect::<Result<_, String>>()?,
+            applied: ranges.as_chunks().0.iter().map(range).collect::<Result<_, String>>()?,
         };
         if !is_possible(&outline, segment_bytes) {
             return Err(format!("the outline of segment {:x} is impossible", outline.number));

@@ -137,7 +137,7 @@ impl SlotGap {
         if high.0 - low.0 <= u64::from(count) {
             return None;
         }
-        let gaps = ranges.windows(2).map(|pair| SlotGap { after: pair[0].1, before: pair[1].0 });
+        let gaps = ranges.array_windows().map(|[a, b]| SlotGap { after: a.1, before: b.0 });
         gaps.max_by_key(|gap| gap.before.0 - gap.after.0)
     }
 }

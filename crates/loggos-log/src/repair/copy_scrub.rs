@@ -20,7 +20,7 @@ use crate::shared::{Op, Shared};
 use crate::write::checkpointer::Checkpointer;
 use crate::write::promise::{PROMISE_FILE, PromiseRecord, PromiseWriter};
 
-const ROUND_INTERVAL_MAX: Duration = Duration::from_secs(24 * 3600);
+const ROUND_INTERVAL_MAX: Duration = Duration::from_hours(24);
 
 /// One of two copies, by its index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -56,7 +56,7 @@ enum ScrubStage {
 /// While the log is idle, a segment is indexed this many times as fast as it is otherwise read.
 const IDLE_INDEXING_SPEEDUP: u32 = 8;
 /// The longest pause between two segments of a round.
-const ROUND_PAUSE_MAX: Duration = Duration::from_secs(3600);
+const ROUND_PAUSE_MAX: Duration = Duration::from_hours(1);
 
 /// The segment that is being verified.
 struct SegmentScrub {

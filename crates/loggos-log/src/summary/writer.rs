@@ -232,7 +232,7 @@ impl SummaryWriter {
             MergeStep::Write(first, payloads) => {
                 let bytes = payloads.len() * BLOCK_SIZE;
                 let mut buffer = shared.buffer(bytes);
-                let blocks = (first..).zip(buffer.chunks_exact_mut(BLOCK_SIZE));
+                let blocks = (first..).zip(buffer.as_chunks_mut::<BLOCK_SIZE>().0);
                 for (payload, (page, block)) in payloads.iter().zip(blocks) {
                     encode_page(payload, file, page, &shared.options, block);
                 }

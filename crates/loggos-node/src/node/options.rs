@@ -22,7 +22,7 @@ const CACHE_BYTES_MAX: usize = 32 * MIB;
 /// The default of [`NodeOptions::compaction_slack_bytes`], for all groups together.
 pub const COMPACTION_SLACK_BYTES: u64 = 512 * MIB as u64;
 /// The default of [`NodeOptions::clock_jump_hold`].
-pub const CLOCK_JUMP_HOLD: Duration = Duration::from_secs(3600);
+pub const CLOCK_JUMP_HOLD: Duration = Duration::from_hours(1);
 /// The default of [`NodeOptions::compaction_round_bytes`].
 const COMPACTION_ROUND_BYTES: usize = 8 * MIB;
 

@@ -24,7 +24,7 @@ use crate::node::Node;
 use crate::wire::{ErrorCode, RequestId, Response};
 
 /// The longest that a query may wait for an event.
-const WAIT_MAX: Duration = Duration::from_secs(60);
+const WAIT_MAX: Duration = Duration::from_mins(1);
 /// The largest reply that is still queued for a client whose reply queue is full.
 const SMALL_REPLY_BYTES: usize = 4096;
 

@@ -35,7 +35,7 @@ use followers::Followers;
 use tiered::TieredReads;
 
 /// The longest that a read may wait for new records.
-const READ_WAIT_MAX: Duration = Duration::from_secs(60);
+const READ_WAIT_MAX: Duration = Duration::from_mins(1);
 /// How long a linearizable read waits for a transaction's outcome, before its client must retry.
 const OUTCOME_WAIT_MAX: Duration = Duration::from_millis(500);
 

@@ -143,7 +143,7 @@ impl Config {
 
     /// Checks that the parameters fit together.
     pub fn validate(&self) -> Result<(), ConfigError> {
-        let sorted = self.members.windows(2).all(|pair| pair[0] < pair[1]);
+        let sorted = self.members.array_windows().all(|[a, b]| a < b);
         let named = !self.members.contains(&NodeId(0)) && self.members.contains(&self.id);
         if !sorted || !named || self.members.len() > MEMBERS_MAX {
             return Err(ConfigError::Members(self.members.clone()));
@@ -173,7 +173,7 @@ impl Config {
             ),
             (
                 self.lease.subsec_nanos().is_multiple_of(1_000_000)
-                    && self.lease <= Duration::from_secs(60),
+                    && self.lease <= Duration::from_mins(1),
                 "lease must be whole milliseconds, at most a minute",
             ),
             (!self.heartbeat_interval.is_zero(), "heartbeat_interval must be above zero"),

@@ -7,7 +7,7 @@ use loggos_protocol::placement::GroupState;
 use tokio::time::Instant;
 
 /// How long a learner may go without gaining on its leader.
-const STALL_MAX: Duration = Duration::from_secs(60);
+const STALL_MAX: Duration = Duration::from_mins(1);
 /// A learner that has come this close may still be fetching the records of a snapshot. The leader
 /// cannot see that progress, so the learner gets the time of a slow copy in addition.
 const CLOSE_SLOTS: u64 = 1000;

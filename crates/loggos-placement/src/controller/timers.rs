@@ -13,7 +13,7 @@ use tokio::time::Instant;
 const ROUND_MAX: Duration = Duration::from_secs(1);
 /// The bounds of the time after which a stuck move is cancelled.
 const STUCK_MIN: Duration = Duration::from_secs(15);
-const STUCK_MAX: Duration = Duration::from_secs(60);
+const STUCK_MAX: Duration = Duration::from_mins(1);
 /// How long other nodes are preferred to one at which a move has failed.
 const AVOID_FOR: Duration = Duration::from_secs(30);
 

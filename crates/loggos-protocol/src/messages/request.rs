@@ -583,8 +583,8 @@ pub fn decode_request<'f, B: PayloadBuffer>(
 
 fn retention(fields: &mut FieldReader<'_>) -> Result<Retention, WireError> {
     let mut bytes = [0; Retention::ENCODED_SIZE];
-    for limit in bytes.chunks_exact_mut(8) {
-        limit.copy_from_slice(&fields.u64()?.to_le_bytes());
+    for limit in bytes.as_chunks_mut().0 {
+        *limit = fields.u64()?.to_le_bytes();
     }
     Ok(Retention::decode(&bytes))
 }

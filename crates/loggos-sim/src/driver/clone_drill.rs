@@ -31,7 +31,7 @@ const LOG_NAME: &str = "cloned";
 const GRACE: u32 = 12;
 const HEAD_START_MAX: u64 = 4;
 const STEPS: u32 = 3 * GRACE;
-const UPLOAD_WITHIN: Duration = Duration::from_secs(60);
+const UPLOAD_WITHIN: Duration = Duration::from_mins(1);
 
 /// Returns what has been checked, which is nothing if the original has no room for another log.
 ///

@@ -26,7 +26,7 @@ const FIRST_REQUEST: Duration = Duration::from_millis(10);
 const REQUEST_INTERVAL_MAX: Duration = Duration::from_millis(400);
 const REQUEST_WAIT: Duration = Duration::from_secs(1);
 /// The deadline for the founding, which only this module's faults can delay.
-const FOUNDED_WITHIN: Duration = Duration::from_secs(60);
+const FOUNDED_WITHIN: Duration = Duration::from_mins(1);
 /// A placeholder connection id. The simulator inspects the nodes instead of waiting for a reply.
 const NO_CONNECTION: ConnId = ConnId(u64::MAX);
 

@@ -53,7 +53,7 @@ const DRAWN_ONE_IN: u64 = 4;
 /// The most drills in one run that follow the removal of a segment.
 const REMOVALS_MAX: u32 = 100;
 /// How long each step may take, without faults.
-const STEP_WITHIN: Duration = Duration::from_secs(60);
+const STEP_WITHIN: Duration = Duration::from_mins(1);
 /// The maximum number of evenly spaced positions read from each log.
 const READS_MAX: u64 = 12;
 

@@ -21,7 +21,7 @@ use loggos_paxos::{
 use super::{Bounds, Checks};
 
 /// Longer than all timeouts combined.
-const LONG: Duration = Duration::from_secs(3600);
+const LONG: Duration = Duration::from_hours(1);
 
 /// The number of ticks after which a replica in any role must have started a campaign.
 const TICKS_TO_CAMPAIGN_MAX: usize = 3;

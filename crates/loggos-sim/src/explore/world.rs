@@ -118,7 +118,7 @@ pub(super) fn check(locals: &[&Local], bounds: &Bounds) -> Result<usize, String>
             let other = *told.entry(slot).or_insert(*value);
             let held = chosen.get(&slot).map(|(_, held)| *held);
             if other != *value || held.is_some_and(|held| held != *value) {
-                let other = held.map_or(other, |held| held);
+                let other = held.unwrap_or(other);
                 return Err(format!(
                     "slot {slot} is chosen as {value} to replica {}, and as {other} elsewhere",
                     replica + 1

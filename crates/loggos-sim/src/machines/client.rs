@@ -433,7 +433,7 @@ impl SimClient {
         let target = self.target;
         let conn = self.port.connect(address_of(HostId(target as u16)));
         // Half of the clients name their cluster.
-        let cluster = Some(self.location.cluster).filter(|_| self.id.is_multiple_of(2));
+        let cluster = self.id.is_multiple_of(2).then_some(self.location.cluster);
         // Leave room for retries while the first attempt is still in flight.
         let inflight = 4 * self.slots.len() + 8;
         let mut protocol = ClientConnection::of_group(cluster, self.location.group, inflight);

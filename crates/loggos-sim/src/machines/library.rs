@@ -106,7 +106,7 @@ impl ClientSetup {
     async fn connect(&self) -> Result<Client, ClientError> {
         let client_nonce = u128::from(self.seed) << 64 | u128::from(self.id);
         let options = ClientOptions {
-            cluster: Some(CLUSTER.to_owned()).filter(|_| self.id.is_multiple_of(2)),
+            cluster: self.id.is_multiple_of(2).then(|| CLUSTER.to_owned()),
             exactly_once: self.exactly_once,
             session_timeout: self.session_timeout,
             operation_timeout: self.operation_timeout,
@@ -361,7 +361,7 @@ fn draw_setup(plan: &Plan, index: usize, net: HostNet, seed: u64) -> ClientSetup
         log: (!is_default).then(|| log_name(log, group, plan.groups as u16)),
         awaits_leader: plan.faults.has(Fault::ForeignDisk),
         exactly_once: workload.session_timeout.is_some(),
-        session_timeout: workload.session_timeout.unwrap_or(Duration::from_secs(60)),
+        session_timeout: workload.session_timeout.unwrap_or(Duration::from_mins(1)),
         // Allow for two connections, two handshakes and the operation, even at maximum latency.
         operation_timeout: Duration::from_millis([800, 2_000, 5_000][rng.below(3) as usize])
             .max((plan.net.latency_max + plan.net.distance_max) * 16),

@@ -6,7 +6,7 @@ use loggos_node::node::NodeOptions;
 use loggos_node::server::ServerLimits;
 
 /// Longer than any simulated run.
-const NEVER: Duration = Duration::from_secs(24 * 3600);
+const NEVER: Duration = Duration::from_hours(24);
 
 /// Changes the options of a node that starts.
 pub fn node(options: &mut NodeOptions) {

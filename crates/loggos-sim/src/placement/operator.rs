@@ -47,7 +47,7 @@ pub(super) async fn turn_on(
     })
     .await?;
     shared.borrow_mut().note(Count::TurnedOn, format!("{} replicas", settings.replicas));
-    wait_until_clear(shared, Duration::from_secs(60), |world| {
+    wait_until_clear(shared, Duration::from_mins(1), |world| {
         let map = world.checker.map();
         let has_labels = map.is_some_and(|map| map.nodes.iter().all(|node| node.zone.is_some()));
         (!has_labels).then(|| "the map lacks the founders' zones".to_owned())

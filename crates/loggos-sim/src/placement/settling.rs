@@ -14,7 +14,7 @@ use crate::parts::coverage::Coverage;
 use crate::parts::time::Time;
 
 /// Allows for a few stuck moves, each of which is cancelled and keeps its target unused for a time.
-const SETTLED_WITHIN: Duration = Duration::from_secs(180);
+const SETTLED_WITHIN: Duration = Duration::from_mins(3);
 /// How long the map must stay the same.
 const STABLE_FOR: Duration = Duration::from_secs(6);
 const DELIVERED_WITHIN: Duration = Duration::from_secs(30);

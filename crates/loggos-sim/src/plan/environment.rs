@@ -248,7 +248,8 @@ pub(super) fn shape(plan: &mut Plan, limits: &Limits) {
     if rng.below(2) > 0 && given.is_none() {
         return add_classes(plan, draw_classes(rng), limits);
     }
-    let drawn = Some(Focus::draw(rng)).filter(|_| rng.below(8) < 7);
+    let drawn = Focus::draw(rng);
+    let drawn = (rng.below(8) < 7).then_some(drawn);
     let Some(focus) = given.or(drawn).or_else(|| Focus::draw_rare(rng)) else { return };
     // Keep these classes: they do not strike repeatedly, so they cannot crowd out the focus.
     let kept = Fault::PERMANENT.into_iter().chain([Fault::NewerCommand, Fault::ShortLivedClients]);

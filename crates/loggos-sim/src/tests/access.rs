@@ -324,7 +324,7 @@ impl Run {
         // The same authority may serve two clusters.
         let neighbour =
             Authority::of_key("neighbour", &own.certificate(valid()).unwrap().key).unwrap();
-        let (now, two_days) = (SystemTime::now(), Duration::from_secs(2 * 24 * 3600));
+        let (now, two_days) = (SystemTime::now(), Duration::from_hours(48));
         let shown = [
             None,
             Some((own, Role::Node(third), valid())),

@@ -43,7 +43,7 @@ fn one_more_round_is_collected_during_an_upload() {
     let mut lone = uploading();
     // After so slow an upload, the next one does not wait for further rounds.
     lone.run(10);
-    let never = Duration::from_secs(3600);
+    let never = Duration::from_hours(1);
     lone.io.disk.set_read_time(never, 2 * never);
     assert_eq!(resume(&mut lone), 2 * ROUND_RECORDS);
 }

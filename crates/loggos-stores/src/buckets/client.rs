@@ -23,7 +23,7 @@ const CHECKSUM: &str = "aws_checksum_algorithm";
 const KEY_FILES: [&str; 3] =
     ["google_application_credentials", "google_service_account", "google_service_account_path"];
 /// How long a command repeats a request that the store throttles.
-const THROTTLED_TIME_MAX: Duration = Duration::from_secs(120);
+const THROTTLED_TIME_MAX: Duration = Duration::from_mins(2);
 const THROTTLED_PAUSE_MIN: Duration = Duration::from_millis(250);
 const THROTTLED_PAUSE_MAX: Duration = Duration::from_secs(10);
 

@@ -28,7 +28,7 @@ use super::OWNER;
 use crate::directory::{Directory, DirectoryId, Volatility};
 
 /// The timeout for each request, because a network file system may hang forever.
-const TIMEOUT: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_mins(1);
 const TEMPORARY_PREFIX: &str = ".tmp";
 
 pub(super) struct Folder(Arc<Root>);

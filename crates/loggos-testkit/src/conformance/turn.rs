@@ -10,7 +10,7 @@ use loggos_io::{Clock, Disk, Event, FileOptions, Storage, Sync, Token, Wait, Wri
 use super::{Fixture, NODE, STEP, turn_until};
 
 /// A timeout far longer than any expected wait.
-const LONG: Duration = Duration::from_secs(60);
+const LONG: Duration = Duration::from_mins(1);
 /// The number of spurious wake-ups tolerated. A cancelled operation can cause one.
 const EARLY_MAX: usize = 100;
 

@@ -185,7 +185,7 @@ mod tests {
     #[test]
     fn batches_keep_the_limits_of_an_append_and_the_order() {
         let line = vec![b'x'; 400 * 1024];
-        let input: Vec<u8> = (0..5).flat_map(|_| line.iter().copied().chain([b'\n'])).collect();
+        let input: Vec<u8> = (0..5).flat_map(|_| line.iter().copied().chain(*b"\n")).collect();
         let (found, _) = batches(&input);
         assert_eq!(found.iter().map(Vec::len).collect::<Vec<_>>(), [2, 2, 1]);
 

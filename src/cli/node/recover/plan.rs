@@ -63,8 +63,8 @@ pub(super) fn decide(
     let old = newest.ok_or("there are no inventories")?;
     let replicas = || all.iter().flat_map(|of| &of.replicas);
     let was_used = |id| id == old.cluster || replicas().any(|of| of.eras.contains(&id));
-    if let Some(pair) = all.windows(2).find(|pair| pair[0].node == pair[1].node) {
-        return Err(format!("there are two inventories of node {}", pair[0].node));
+    if let Some([twice, _]) = all.array_windows().find(|[a, b]| a.node == b.node) {
+        return Err(format!("there are two inventories of node {}", twice.node));
     } else if all.iter().any(|of| of.map.cluster != old.cluster) {
         return Err("the inventories belong to different clusters; if a node is recovered \
                     already, use the files that it was given"

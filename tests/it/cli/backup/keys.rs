@@ -12,7 +12,7 @@ use loggos_client::recipes::Lock;
 use super::{backup, command, contents, create, first_point, folder, messages, restore, started};
 use crate::harness::{Cluster, loggos, wait_for};
 
-const HOUR: Duration = Duration::from_secs(3600);
+const HOUR: Duration = Duration::from_hours(1);
 
 fn in_space<T>(
     cluster: &Cluster,

@@ -6,7 +6,7 @@ use std::io;
 use std::os::fd::AsRawFd;
 use std::path::Path;
 use std::sync::Arc;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, UNIX_EPOCH};
 
 use fuser::*;
 use rustix::io::Errno;
@@ -130,18 +130,8 @@ impl Filesystem for Driver {
         &self,
         _: &Request,
         INodeNo(ino): INodeNo,
-        _: Option<u32>,
-        _: Option<u32>,
-        _: Option<u32>,
-        size: Option<u64>,
-        _: Option<TimeOrNow>,
-        _: Option<TimeOrNow>,
-        _: Option<SystemTime>,
+        SetAttr { size, .. }: SetAttr,
         _: Option<FileHandle>,
-        _: Option<SystemTime>,
-        _: Option<SystemTime>,
-        _: Option<SystemTime>,
-        _: Option<BsdFileFlags>,
         _: bool,
         reply: ReplyAttr,
     ) {
@@ -155,9 +145,10 @@ impl Filesystem for Driver {
         _: &Request,
         parent: INodeNo,
         name: &OsStr,
-        _: u32,
-        _: u32,
+        _: Mode,
+        _: Mode,
         _: Owner,
+        _: &[SecurityContext<'_>],
         reply: ReplyEntry,
     ) {
         let created = self.file(|cache| cache.make_folder(parent.0, text(name)));
@@ -201,11 +192,12 @@ impl Filesystem for Driver {
         _: &Request,
         parent: INodeNo,
         name: &OsStr,
-        _: u32,
-        _: u32,
-        _: i32,
+        _: Mode,
+        _: Mode,
+        _: OpenFlags,
         _: bool,
         _: Owner,
+        _: &[SecurityContext<'_>],
         reply: ReplyCreate,
     ) {
         let created = self.file(|cache| {
@@ -265,11 +257,11 @@ impl Filesystem for Driver {
         _: FileHandle,
         offset: u64,
         length: u64,
-        mode: i32,
+        mode: FallocateFlags,
         reply: ReplyEmpty,
     ) {
         // Holes read as zeros, so it is enough to extend the file.
-        let extended = self.cache(|cache| match mode {
+        let extended = self.cache(|cache| match mode.bits() {
             0 => cache.resize(ino, (offset + length).max(cache.attributes(ino)?.length)),
             _ => Err(Errno::OPNOTSUPP),
         });

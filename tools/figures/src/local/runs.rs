@@ -16,7 +16,7 @@ use crate::results::loads::closed_name;
 use crate::results::record::{LOGGOS, Run, RunRecord};
 
 /// What a run may take beyond its phases: starting, the baseline on a busy machine, ending.
-const OVERHEAD_MAX: Duration = Duration::from_secs(120);
+const OVERHEAD_MAX: Duration = Duration::from_mins(2);
 
 /// How one run loads the cluster.
 #[derive(Clone, Debug, PartialEq)]

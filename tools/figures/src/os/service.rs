@@ -21,9 +21,9 @@ use crate::os::process::{end, guarded};
 /// How long a server may take to end when asked to; then it is killed.
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 /// The same for a shutdown that must be orderly, which may write a large checkpoint.
-const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(120);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_mins(2);
 /// How long a server may take to open its port.
-const START_TIMEOUT: Duration = Duration::from_secs(120);
+const START_TIMEOUT: Duration = Duration::from_mins(2);
 
 #[derive(Debug)]
 pub struct Service {

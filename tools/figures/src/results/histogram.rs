@@ -100,7 +100,7 @@ mod tests {
             curve.iter().find(|point| (point.0 - inverse).abs() < 1e-6 * inverse).unwrap().1
         };
         assert!((at(10.0) - 900.0).abs() < 2.0 && (at(100.0) - 990.0).abs() < 2.0);
-        assert!(curve.windows(2).all(|pair| pair[0].1 <= pair[1].1));
+        assert!(curve.array_windows().all(|[a, b]| a.1 <= b.1));
         assert!(super::curve(&Histogram::new(3).unwrap()).len() <= 1);
     }
 

@@ -22,7 +22,7 @@ use crate::results::figures::median;
 use load::{FILL_VALUE_BYTES, Load, Measured, Protocol};
 
 const NODES: u16 = 3;
-const START_TIMEOUT: Duration = Duration::from_secs(120);
+const START_TIMEOUT: Duration = Duration::from_mins(2);
 
 #[derive(Debug, Args)]
 pub struct KeysArgs {

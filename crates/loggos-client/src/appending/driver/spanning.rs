@@ -15,7 +15,7 @@ const INSPECTED_MAX: usize = 64;
 /// The initial pause between probes. It is short because the first probe may raise the feature
 /// level. It then doubles, because an upgraded cluster keeps its level until an operator raises it.
 const PAUSE_MIN: Duration = Duration::from_millis(20);
-const PAUSE_MAX: Duration = Duration::from_secs(60);
+const PAUSE_MAX: Duration = Duration::from_mins(1);
 
 #[derive(Debug, Default)]
 pub(super) struct Spanning {

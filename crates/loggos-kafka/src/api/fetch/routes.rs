@@ -17,11 +17,11 @@ use crate::brokers::Source;
 
 /// A consumer that returns later than this has not failed: its preference has expired, which takes
 /// five minutes by default. One that cannot reach its replica gives up within a minute.
-const AWAY_TIME_MAX: Duration = Duration::from_secs(120);
+const AWAY_TIME_MAX: Duration = Duration::from_mins(2);
 /// A returning consumer is kept this many times as long as it was away, within the limits below.
 const HOLD_FACTOR: u32 = 4;
 const HOLD_MIN: Duration = Duration::from_secs(10);
-const HOLD_MAX: Duration = Duration::from_secs(120);
+const HOLD_MAX: Duration = Duration::from_mins(2);
 /// The most redirects that a connection remembers.
 const REDIRECTS_MAX: usize = 4096;
 /// How often a partition is refused before it is served after all. A consumer that obeys comes back

@@ -37,7 +37,7 @@ const REVIEW_INTERVAL: Duration = Duration::from_millis(100);
 const RESTORING_WAIT: Duration = Duration::from_secs(10);
 /// How long a holder that has stalled keeps the lead if it gets it again. An operator has probably
 /// transferred it, and needs time to abandon the records that block the copies.
-const OPERATOR_WAIT: Duration = Duration::from_secs(60);
+const OPERATOR_WAIT: Duration = Duration::from_mins(1);
 
 /// The outstanding request for slots.
 #[derive(Clone, Copy, Debug)]

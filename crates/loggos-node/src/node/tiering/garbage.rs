@@ -28,7 +28,7 @@ use super::{JobOwner, TieringContext};
 const WAITING_MAX: usize = 64 * KIB;
 /// The longest pause after a search that failed or found a loss. The status shows the problem until
 /// a later search finds none.
-const RETRY_PAUSE_MAX: Duration = Duration::from_secs(60);
+const RETRY_PAUSE_MAX: Duration = Duration::from_mins(1);
 /// An index rebuild blocks uploads, so after a failure it pauses this many times as long as it ran.
 const REBUILD_PAUSE_FACTOR: u32 = 20;
 /// Listing this many objects takes about ten requests. While nothing changes, a larger tier is

@@ -8,7 +8,7 @@ use loggos_base::Instant;
 
 /// The longest wait before a shorter period applies. Each new leader restarts the wait, so without
 /// this limit a period of months could never be corrected.
-const SHORTENING_DELAY_MAX: Duration = Duration::from_secs(24 * 3600);
+const SHORTENING_DELAY_MAX: Duration = Duration::from_hours(24);
 
 #[derive(Debug, Default)]
 pub(super) struct GracePeriod {

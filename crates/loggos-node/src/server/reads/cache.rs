@@ -11,7 +11,7 @@ use std::time::Duration;
 use loggos_base::limits::MIB;
 use loggos_base::{Batch, Instant, LogId, Position, Slot, SlotLayout};
 
-const IDLE_TIME_MAX: Duration = Duration::from_secs(120);
+const IDLE_TIME_MAX: Duration = Duration::from_mins(2);
 /// Slots with records of more logs than this are not cached, because indexing them costs too much.
 const SPANS_MAX: usize = 256;
 const SPAN_COST: usize = 96;

@@ -22,7 +22,7 @@ const COMMANDS_MIN: u64 = 8;
 
 /// The pause between idle parcels doubles within these limits.
 const IDLE_PAUSE_MIN: Duration = Duration::from_millis(100);
-const IDLE_PAUSE_MAX: Duration = Duration::from_secs(600);
+const IDLE_PAUSE_MAX: Duration = Duration::from_mins(10);
 
 fn commands_max(segment_bytes: u64) -> u64 {
     (segment_bytes / SEGMENT_BYTES_PER_COMMAND).max(COMMANDS_MIN)

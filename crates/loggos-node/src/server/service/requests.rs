@@ -40,7 +40,7 @@ use crate::wire::{
 };
 
 /// The longest that a request to found the cluster waits, whatever the client asks for.
-const INIT_WAIT_MAX: Duration = Duration::from_secs(600);
+const INIT_WAIT_MAX: Duration = Duration::from_mins(10);
 
 impl Server {
     /// Serves one request. An error is a violation of the protocol, which ends the connection.

@@ -37,7 +37,7 @@ const READ_FACTORS: (u32, u32) = (5, 10);
 /// An upper bound on the overhead of a batch with one record.
 const BATCH_BYTES_MORE: usize = KIB;
 /// The dead leader does not return before the liveness phase.
-const FOR_GOOD: Duration = Duration::from_secs(3600);
+const FOR_GOOD: Duration = Duration::from_hours(1);
 
 #[derive(Debug, Default)]
 pub(crate) enum SecondFailure {

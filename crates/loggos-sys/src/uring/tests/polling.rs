@@ -30,7 +30,7 @@ fn wake_and_wait(uring: &mut Uring, count: usize) {
 fn finds_early_completions_without_sleeping() {
     let Some(()) = ring_or_skip() else { return };
     // With this polling time, every wait counts as short, however slow the machine is.
-    let mut uring = ring(Duration::from_secs(60));
+    let mut uring = ring(Duration::from_mins(1));
     wake_and_wait(&mut uring, 1);
     let before = uring.stats();
     wake_and_wait(&mut uring, 20);

@@ -14,7 +14,7 @@ use crate::os::service::{Service, free_address};
 use crate::os::threads::in_parallel;
 
 const CONNECTIONS: usize = 128;
-const TIMEOUT: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_mins(1);
 
 pub fn run(loggos: &Loggos, count: u64) -> Result<(), Error> {
     let mut cluster = Cluster::start(loggos, 1, Setup::without_preallocation())?;

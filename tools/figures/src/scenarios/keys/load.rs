@@ -20,7 +20,7 @@ pub const FILL_VALUE_BYTES: usize = 1024;
 /// The watched key is put this often.
 const EVENT_INTERVAL: Duration = Duration::from_millis(100);
 /// How long a load may take beyond its duration.
-const OVERTIME_MAX: Duration = Duration::from_secs(600);
+const OVERTIME_MAX: Duration = Duration::from_mins(10);
 
 #[derive(Clone, Copy, Debug)]
 pub enum Protocol {
