@@ -219,7 +219,8 @@ impl Log {
     /// segments. Blocks, and reads every index footer.
     ///
     /// # Errors
-    /// A footer is damaged or cannot be read. The other segments have still been visited.
+    /// A footer is damaged or cannot be read. The other segments have still been visited. The
+    /// error is [`LogError::Corrupt`] only if every footer that was left out is damaged.
     pub fn visit_layouts<S: Storage>(
         &mut self,
         storage: &mut S,

@@ -228,6 +228,9 @@ impl LimitStatus {
     /// The name under which a node counts the missing records that it can restore from older
     /// copies. `max` is the number of all its missing records. It is listed only while it has some.
     pub const OLDER_COPIES: &str = "older_copies";
+    /// The name that replaces [`LimitStatus::OLDER_COPIES`] while a node cannot read a segment's
+    /// index, and so cannot tell which of its missing records it has copies of.
+    pub const UNCERTAIN_RECORDS: &str = "uncertain_records";
 
     /// Whether at least 80% is in use.
     pub fn is_near(&self) -> bool {

@@ -16,7 +16,8 @@ use loggos_node::wire::status::{
 use super::warnings::{write_clocks, write_limits};
 use crate::cli::args::{StatusArgs, StatusCheck};
 use crate::cli::client::abandon::{
-    command_for, describe, lost_records, older_copies, possible_holders,
+    UNREAD_INDEX, command_for, describe, has_unread_index, lost_records, older_copies,
+    possible_holders,
 };
 use crate::cli::client::targets::connect_to_blank;
 use crate::cli::error::{CliError, Exit};
@@ -284,7 +285,9 @@ fn write_snapshots(groups: &[GroupStatus], text: &mut String) {
             0 => format!("and lacks the old records of {missing_slots} slots\n"),
             _ => format!("{received_bytes} of {state_bytes} bytes of the state so far\n"),
         });
-        if let count @ 1.. = older_copies(status) {
+        if has_unread_index(status) {
+            text.push_str(&format!("{node}: {UNREAD_INDEX}\n"));
+        } else if let count @ 1.. = older_copies(status) {
             text.push_str(&format!(
                 "{node}: keeps older copies of {count} of those records, and restores them if no \
                  member has the slots\n"

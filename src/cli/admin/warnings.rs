@@ -55,7 +55,8 @@ pub(super) fn write_limits(groups: &[GroupStatus], text: &mut String) {
     for group in groups {
         let limits = answer_of(group).into_iter().flat_map(|status| &status.limits);
         // Older copies are reported with the snapshot that they belong to.
-        let near = limits.filter(|of| of.is_near() && of.name != LimitStatus::OLDER_COPIES);
+        let of_snapshot = [LimitStatus::OLDER_COPIES, LimitStatus::UNCERTAIN_RECORDS];
+        let near = limits.filter(|of| of.is_near() && !of_snapshot.contains(&of.name.as_str()));
         for LimitStatus { name, key_space, used, max } in near {
             let place = match key_space {
                 Some(space) => format!(" of the key space {space:?}"),

@@ -21,6 +21,12 @@ use crate::cli::output::Output;
 /// The interval between polls of the leader's progress.
 const ASK_INTERVAL: Duration = Duration::from_millis(100);
 
+const RETRY: &str = "check `loggos status` and retry";
+
+/// What to say about a member for which [`has_unread_index`] holds.
+pub(crate) const UNREAD_INDEX: &str = "cannot read the index of a segment, which may hold older \
+    copies: fix the error in its log, and restart it if the error persists";
+
 /// The records that the leader cannot read, and that no other member that answers has.
 pub(crate) fn lost_records(group: &GroupStatus) -> Vec<&LostRecords> {
     let lacks = |status: &NodeStatus, slot: u64| {
@@ -40,23 +46,26 @@ pub(crate) fn older_copies(status: &NodeStatus) -> u64 {
     listed.map_or(0, |limit| limit.used)
 }
 
+/// Whether a member cannot tell which older copies it has.
+pub(crate) fn has_unread_index(status: &NodeStatus) -> bool {
+    status.limits.iter().any(|limit| limit.name == LimitStatus::UNCERTAIN_RECORDS)
+}
+
 /// The members that may be able to restore records that the leader has lost, each with advice for
 /// the operator.
 pub(crate) fn possible_holders(group: &GroupStatus) -> Vec<(u16, String)> {
     let lacks_slots = |status: &&NodeStatus| status.snapshot.is_some_and(|of| of.missing_slots > 0);
     let Some(leader) = leader(group).filter(lacks_slots) else { return Vec::new() };
-    let has_lost = |status: &NodeStatus, lost: &LostRecords| {
-        let mut own = status.damage.lost.iter();
-        own.any(|own| own.log == lost.log && own.first <= lost.first && lost.last <= own.last)
-    };
     let has_lost_as_much = |status: &NodeStatus| {
         leader.damage.lost.len() < DamageStatus::LOST_LISTED_MAX
-            && leader.damage.lost.iter().all(|lost| has_lost(status, lost))
+            && leader.damage.lost.iter().all(|lost| is_among(lost, &status.damage.lost))
     };
     let advice = |status: &NodeStatus| {
         let NodeStatus { node, snapshot, .. } = status;
         if snapshot.is_some_and(|of| of.state_bytes > 0) {
             Some(format!("node {node} is catching up, and may have older copies: wait for it"))
+        } else if has_unread_index(status) {
+            Some(format!("node {node} {UNREAD_INDEX}"))
         } else if older_copies(status) == 0 || has_lost_as_much(status) {
             None
         } else if older_copies(status) > older_copies(leader) {
@@ -64,8 +73,8 @@ pub(crate) fn possible_holders(group: &GroupStatus) -> Vec<(u16, String)> {
             let transfer = format!("`loggos transfer-leader --group {number} --to {node}`");
             let remedy = if status.disk_full {
                 format!(
-                    "its disk is full, so run {transfer}, and within a minute abandon whatever \
-                     `loggos status` still lists"
+                    "its disk is full, so run {transfer}, which stops appends for up to a minute, \
+                     and in that time abandon whatever `loggos status` still lists"
                 )
             } else {
                 format!("wait for that, or run {transfer}")
@@ -84,6 +93,10 @@ pub(crate) fn possible_holders(group: &GroupStatus) -> Vec<(u16, String)> {
     let answers = group.nodes.iter().filter_map(|node| node.status.as_ref());
     let others = answers.filter(|status| status.node != leader.node && !is_witness(status));
     others.filter_map(|status| Some((status.node, advice(status)?))).collect()
+}
+
+fn is_among(lost: &LostRecords, list: &[LostRecords]) -> bool {
+    list.iter().any(|of| of.log == lost.log && of.first <= lost.first && lost.last <= of.last)
 }
 
 /// Describes the lost records in one human-readable line.
@@ -124,7 +137,7 @@ pub(crate) fn run(output: &mut Output, args: &AbandonArgs) -> Result<(), CliErro
         warning!("only the first {} ranges of abandoned records are listed", lost.len());
     }
     if let Some(last) = lost.last() {
-        wait_until_passed(&client.of_group(GroupId(args.group)), args, group.leader, last.slot)?;
+        wait_until_passed(&client.of_group(GroupId(args.group)), args, &group, last.slot)?;
         output.set_effect("the records were abandoned".to_owned());
     }
     lost.iter().try_for_each(|lost| {
@@ -171,13 +184,31 @@ fn check_holders(group: &GroupStatus, without_nodes: &[u16]) -> Result<(), Strin
     }
 }
 
+/// Checks that the slots stand for no more records than they did in `checked`. The leader may have
+/// found more damage since, and a new one may lack records that the first could have restored.
+fn check_again(
+    group: &GroupStatus,
+    checked: &GroupStatus,
+    args: &AbandonArgs,
+) -> Result<(), String> {
+    let [now, before] = [group, checked].map(|of| leader(of).map_or(&[][..], |of| &of.damage.lost));
+    let mut abandoned = now.iter().filter(|lost| args.slots.contains(&lost.slot));
+    let unlisted = abandoned.find(|lost| !is_among(lost, before));
+    if unlisted.is_some() || group.leader != checked.leader {
+        check_holders(group, &args.without_nodes)?;
+    }
+    match unlisted.filter(|_| before.len() < DamageStatus::LOST_LISTED_MAX) {
+        Some(lost) => Err(format!("more records are lost now ({}): {RETRY}", describe(lost))),
+        None => Ok(()),
+    }
+}
+
 /// Waits until the leader has relocated the retained records up to slot `last`. The request is
-/// repeated, because a new leader would not know about it. `checked` is the leader whose losses
-/// were checked. Another one may lack records that the first could have restored.
+/// repeated, because a new leader would not know about it.
 fn wait_until_passed(
     client: &Client,
     args: &AbandonArgs,
-    checked: Option<u16>,
+    checked: &GroupStatus,
     last: u64,
 ) -> Result<(), CliError> {
     let (mut progress, mut deadline) = (None, Instant::now() + args.target.timeout);
@@ -189,18 +220,18 @@ fn wait_until_passed(
             if leader.first_needed > last {
                 return Ok(());
             }
-            if group.leader != checked {
-                check_holders(group, &args.without_nodes).map_err(CliError::unknown)?;
-            }
+            check_again(group, checked, args).map_err(CliError::unknown)?;
             let abandon = |slot: &u64| client.abandon_on_member(NodeId(leader.node), *slot);
             match args.slots.iter().try_for_each(abandon) {
                 // The next round checks whichever member leads by then.
                 Ok(())
-                | Err(
-                    ClientError::Server { code: ErrorCode::NotLeader, .. }
-                    | ClientError::Unavailable { .. }
-                    | ClientError::OutcomeUnknown { .. },
-                ) => {}
+                | Err(ClientError::Unavailable { .. } | ClientError::OutcomeUnknown { .. }) => {}
+                Err(ClientError::Server { code, .. })
+                    if code.is_retryable() || code == ErrorCode::OutcomeUnknown => {}
+                Err(error @ ClientError::Server { code: ErrorCode::BadRequest, .. }) => {
+                    return Err(CliError::unknown(format!("{error}: {RETRY}")));
+                }
+                Err(error) if progress.is_none() => return Err(CliError::operation(&error)),
                 Err(error) => return Err(CliError::unknown(error)),
             }
             let written = leader.compaction.written_bytes;
@@ -210,7 +241,7 @@ fn wait_until_passed(
         }
         std::thread::sleep(ASK_INTERVAL);
     }
-    Err(CliError::unknown("the leader is making no progress: check `loggos status` and retry"))
+    Err(CliError::unknown(format!("the leader is making no progress: {RETRY}")))
 }
 
 #[cfg(test)]
@@ -247,6 +278,14 @@ mod tests {
         assert_eq!(check_beside(member(1, 0, 0), member(1, 4, 4), &[2]), Ok(()));
         assert_eq!(check_beside(member(1, 4, 4), member(1, 4, 4), &[]), Ok(()));
         assert_eq!(check_beside(member(1, 4, 4), member(1, 2, 2), &[]), Ok(()));
+    }
+
+    #[test]
+    fn member_that_cannot_read_an_index_blocks_the_abandonment() {
+        let mut other = member(0, 0, 0);
+        other.limits[0].name = LimitStatus::UNCERTAIN_RECORDS.to_owned();
+        let refusal = check_beside(member(1, 0, 0), other, &[]).unwrap_err();
+        assert!(refusal.contains("node 2 cannot read the index"), "{refusal}");
     }
 
     #[test]

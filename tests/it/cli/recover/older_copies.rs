@@ -17,6 +17,7 @@ use crate::harness::segments::{
 use crate::harness::{Cluster, run, skip, stdout, wait_for};
 
 const FLAGS: [&str; 4] = ["--compaction-slack-bytes", "0", "--held-bytes", "0"];
+const SCRUB: [&str; 2] = ["--scrub-days", "0.00002"];
 const WITNESS: usize = 2;
 /// The learner that has the originals.
 const HOLDER: usize = 3;
@@ -243,7 +244,7 @@ fn full_survivor_takes_the_lead_from_one_with_room_to_restore_its_records() {
 #[test]
 fn full_survivor_gives_way_while_its_copies_wait_for_an_operator() {
     let Some(disk) = small_disk() else { return };
-    let (cluster, log) = disaster_with_damage(&[HOLDER, IGNORANT], Some(&disk));
+    let (cluster, log) = disaster_with_damage(&[HOLDER, IGNORANT], Some(&disk), &SCRUB);
     wait_for("the holder leads", || cluster.leader().filter(|index| *index == HOLDER));
     fill_holder(&cluster);
 
@@ -272,7 +273,7 @@ fn full_survivor_gives_way_while_its_copies_wait_for_an_operator() {
 #[test]
 fn damage_costs_only_the_copies_in_the_damaged_entry_or_segment() {
     const SEGMENT: u64 = 3;
-    let (cluster, log) = disaster_with_damage(&[HOLDER], None);
+    let (cluster, log) = disaster_with_damage(&[HOLDER], None, &SCRUB);
     let holder = &cluster.nodes[HOLDER];
     // New checkpoints drop the old segments' indexes from memory.
     append_megabytes(&cluster, 30);
@@ -294,6 +295,43 @@ fn damage_costs_only_the_copies_in_the_damaged_entry_or_segment() {
     assert_eq!(lost_numbers(&cluster, log), expected);
 }
 
+#[test]
+fn damage_that_is_found_during_an_abandonment_needs_another_one() {
+    const UNNOTICED: u64 = 13;
+    let (cluster, log) = disaster_with_damage(&[HOLDER], None, &[]);
+    let command = wait_for("the status names the lost records", || advised_command(&cluster));
+    flip_record(&cluster.nodes[HOLDER].data, LARGE_RECORDS.start + UNNOTICED);
+
+    let refusal = cluster.command(&command).unwrap_err();
+    assert!(refusal.contains("check `loggos status` and retry"), "{refusal}");
+    wait_for("the second record is listed, and so was not replaced", || {
+        cluster.nodes[HOLDER].status()?.damage.lost.into_iter().find(|lost| lost.first == UNNOTICED)
+    });
+    abandon_until_restored(&cluster);
+    assert_eq!(lost_numbers(&cluster, log), [LARGE_RECORDS.start, LARGE_RECORDS.start + UNNOTICED]);
+}
+
+#[test]
+fn copies_in_a_segment_that_cannot_be_opened_for_a_while_are_restored() {
+    let (mut cluster, log) = disaster_of_large_records(&[HOLDER], None);
+    cluster.start_node_with(HOLDER, &FLAGS);
+    cluster.nodes[HOLDER].wait_for_log("recovered the log");
+    let segment = segment_path(&cluster.nodes[HOLDER].data, 3);
+    let aside = segment.with_extension("aside");
+    std::fs::rename(&segment, &aside).unwrap();
+    cluster.start_node_with(WITNESS, &FLAGS);
+    cluster.nodes[HOLDER].wait_for_log("cannot tell which records the log lacks");
+    // New checkpoints would free the segment if nothing kept it.
+    append_megabytes(&cluster, 30);
+    let status = cluster.command("status").unwrap_or_else(|why| why);
+    assert!(status.contains("cannot read the index of a segment"), "{status}");
+    assert!(!status.contains("with: loggos "), "{status}");
+
+    std::fs::rename(&aside, &segment).unwrap();
+    abandon_until_restored(&cluster);
+    assert_eq!(lost_numbers(&cluster, log), [0; 0]);
+}
+
 /// Those of the large records that were replaced with placeholders. The others must be intact.
 fn lost_numbers(cluster: &Cluster, log: LogId) -> Vec<u64> {
     let is_lost = |number: &u64| {
@@ -306,9 +344,8 @@ fn lost_numbers(cluster: &Cluster, log: LogId) -> Vec<u64> {
     LARGE_RECORDS.filter(is_lost).collect()
 }
 
-/// Starts the survivors of one log, whose first record is damaged at the holder. The other records
-/// cannot be restored until that one is abandoned.
-fn disaster_with_damage(learners: &[usize], disk: Option<&LoopDisk>) -> (Cluster, LogId) {
+/// Recovers the survivors of one log, without starting them.
+fn disaster_of_large_records(learners: &[usize], disk: Option<&LoopDisk>) -> (Cluster, LogId) {
     let mut cluster = members(learners, disk);
     let log = create_logs(&cluster, 1)[0];
     let client = cluster.client().of_log(log);
@@ -321,8 +358,19 @@ fn disaster_with_damage(learners: &[usize], disk: Option<&LoopDisk>) -> (Cluster
     cluster.restart_from_a_checkpoint(HOLDER);
     stop_survivors(&mut cluster);
     lose_voters(&mut cluster, learners);
+    (cluster, log)
+}
+
+/// Starts the survivors of one log, whose first record is damaged at the holder. The other records
+/// cannot be restored until that one is abandoned.
+fn disaster_with_damage(
+    learners: &[usize],
+    disk: Option<&LoopDisk>,
+    flags: &[&str],
+) -> (Cluster, LogId) {
+    let (mut cluster, log) = disaster_of_large_records(learners, disk);
     flip_record(&cluster.nodes[HOLDER].data, LARGE_RECORDS.start);
-    let flags = [&FLAGS[..], &["--scrub-days", "0.00002"]].concat();
+    let flags = [&FLAGS, flags].concat();
     [WITNESS].iter().chain(learners).for_each(|index| cluster.start_node_with(*index, &flags));
     cluster.nodes[HOLDER].wait_for_log("a snapshot is installed");
     cluster.nodes[HOLDER].wait_for_log("asking peers for a damaged slot");
@@ -335,12 +383,17 @@ fn older_copies(cluster: &Cluster) -> u64 {
     limits.iter().find(|of| of.name == LimitStatus::OLDER_COPIES).map_or(0, |of| of.used)
 }
 
+/// The command with which `status` offers to abandon records.
+fn advised_command(cluster: &Cluster) -> Option<String> {
+    let status = cluster.command("status").unwrap_or_else(|why| why);
+    Some(status.split_once("with: loggos ")?.1.lines().next()?.to_owned())
+}
+
 /// Follows the advice of `status` until the holder lacks nothing.
 fn abandon_until_restored(cluster: &Cluster) {
     wait_for("the records are restored", || {
-        let status = cluster.command("status").unwrap_or_else(|why| why);
-        if let Some((_, command)) = status.split_once("with: loggos ") {
-            _ = cluster.command(command.lines().next()?);
+        if let Some(command) = advised_command(cluster) {
+            _ = cluster.command(&command);
         }
         cluster.nodes[HOLDER].status().filter(|of| of.snapshot.is_none())
     });

@@ -230,6 +230,12 @@ impl Backfill {
         (self.review_at, self.older_copies, self.wait_until) = (Instant::default(), 0, None);
     }
 
+    /// Called when more records may count as lost than an operator has seen. None can be abandoned
+    /// until the peers have been asked again, which outlasts any request that is on its way.
+    pub(crate) fn ask_again(&mut self) {
+        (self.is_exhausted, self.from, self.asked) = (false, Slot::NONE, None);
+    }
+
     /// Whether records may have to be abandoned, which waits until every slot has been refused.
     fn awaits_refusals(&self) -> bool {
         self.may_need_older_copies() && !self.is_exhausted

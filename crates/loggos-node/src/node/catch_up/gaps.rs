@@ -12,14 +12,19 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
+use std::time::Duration;
 
-use loggos_base::{LogId, Position, Slot, SlotLayout, Span};
+use loggos_base::{Instant, LogId, Position, Slot, SlotLayout, Span};
 use loggos_io::Storage;
 use loggos_log::{Log, LogError};
 use loggos_state::{CopyOrder, KeptRun, Logs, StateMachine};
 use tracing::warn;
 
 use super::older_copies::{OlderCopies, Stretch};
+
+/// The pause after a scan of the footers has failed. It doubles each time, because a scan blocks.
+const RESCAN_PAUSE_MIN: Duration = Duration::from_millis(250);
+const RESCAN_PAUSE_MAX: Duration = Duration::from_mins(1);
 
 /// What a replica could do for its missing records if it led.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -41,12 +46,16 @@ pub struct Gaps {
     last_slot: Slot,
     /// The missing ranges of records of each log, sorted by position.
     by_log: BTreeMap<LogId, Vec<KeptRun>>,
-    is_exact: bool,
+    /// Whether some scan has read every footer. Until then, `by_log` may list too much.
+    has_read_all: bool,
+    /// When to repeat a scan that has failed. Until one succeeds, `older` may list too little.
+    rescan_at: Option<Instant>,
+    rescan_pause: Duration,
     older: OlderCopies,
     /// The slots that were found damaged, and so supply no older copies.
     damaged: BTreeSet<Slot>,
-    /// The first slot of the older copies. This and the fields below may be out of date until the
-    /// next [`Gaps::review`].
+    /// The first slot that may hold an older copy. This and the fields below may be out of date
+    /// until the next [`Gaps::review`].
     keep_from: Option<Slot>,
     restorable: Restorable,
     restorable_records: u64,
@@ -67,7 +76,7 @@ impl Gaps {
     }
 
     /// Like [`Gaps::find`], but returns `None` if no needed slot is missing. After an error, the
-    /// gaps are not [exact](Gaps::is_exact), but the older copies that were found are still kept.
+    /// gaps are not [exact](Gaps::is_exact) until [`Gaps::rescan`] succeeds.
     pub(crate) fn find_if_any<S: Storage>(
         storage: &mut S,
         log: &mut Log,
@@ -76,7 +85,7 @@ impl Gaps {
         log.missing_from(machine.first_needed_slot())?;
         let (gaps, read) = Gaps::find_readable(storage, log, machine.logs());
         if let Err(error) = read {
-            warn!(%error, "cannot tell which records the log lacks");
+            warn_of_failed_scan(&error);
         }
         Some(gaps)
     }
@@ -91,38 +100,52 @@ impl Gaps {
         let mut gaps = Gaps::new(log.trimmed(), by_log);
         gaps.damaged.extend(log.damaged_slots());
         let read = visit_held(storage, log, |slot, layout| gaps.note_held(slot, layout, logs));
-        gaps.is_exact = read.is_ok();
+        gaps.has_read_all = read.is_ok();
+        gaps.rescan_at = read.is_err().then(Instant::default);
         gaps.review(logs, log);
         (gaps, read)
     }
 
     fn new(last_slot: Slot, by_log: BTreeMap<LogId, Vec<KeptRun>>) -> Gaps {
-        Gaps { last_slot, by_log, is_exact: true, ..Gaps::default() }
+        Gaps { last_slot, by_log, ..Gaps::default() }
     }
 
-    /// Whether every listed record is really missing. If not, none may be abandoned.
+    /// Whether every listed record is really missing, and every older copy is known. If not, no
+    /// record may be abandoned and no segment removed.
     pub(crate) fn is_exact(&self) -> bool {
-        self.is_exact
+        self.rescan_at.is_none()
     }
 
-    /// Lists the older copies afresh if `log` has found new damage. This blocks, but only the
-    /// footers can tell which copies are in the other slots.
-    pub(crate) fn exclude_damage<S: Storage>(
+    /// Lists the older copies afresh if `log` has found new damage, or a failed scan is due again.
+    /// Returns whether it did. This blocks, but only the footers can tell where the copies are.
+    pub(crate) fn rescan<S: Storage>(
         &mut self,
+        now: Instant,
         storage: &mut S,
         log: &mut Log,
         logs: &Logs,
-    ) {
+    ) -> bool {
         let known = self.damaged.len();
         self.damaged.extend(log.damaged_slots());
-        if self.damaged.len() == known || self.keep_from.is_none() {
-            return;
+        let is_due = self.damaged.len() > known || self.rescan_at.is_some_and(|at| at <= now);
+        if !is_due || self.keep_from.is_none() {
+            return false;
         }
         self.older = OlderCopies::default();
-        let read = visit_held(storage, log, |slot, layout| self.note_older(slot, layout, logs));
-        if let Err(error) = read {
-            warn!(%error, "cannot restore the older copies in a segment");
+        match visit_held(storage, log, |slot, layout| self.note_held(slot, layout, logs)) {
+            Ok(()) => (self.has_read_all, self.rescan_at) = (true, None),
+            Err(error @ LogError::Corrupt(_)) if self.has_read_all => {
+                warn!(%error, "cannot restore the older copies in a segment");
+                self.rescan_at = None;
+            }
+            Err(error) => {
+                warn_of_failed_scan(&error);
+                self.rescan_pause =
+                    (self.rescan_pause * 2).clamp(RESCAN_PAUSE_MIN, RESCAN_PAUSE_MAX);
+                self.rescan_at = Some(now + self.rescan_pause);
+            }
         }
+        true
     }
 
     pub(crate) fn last_slot(&self) -> Slot {
@@ -142,11 +165,8 @@ impl Gaps {
         self.restorable_records
     }
 
-    /// The number of missing records that have older copies, if any do, and that of all of them.
-    pub(crate) fn older_copy_counts(&self, logs: &Logs) -> Option<(u64, u64)> {
-        let missing = || self.kept(logs).map(|(_, gap)| gap.end - gap.start).sum();
-        let missing = (self.restorable_records > 0).then(missing)?;
-        Some((self.restorable_records.min(missing), missing))
+    pub(crate) fn missing_records(&self, logs: &Logs) -> u64 {
+        self.kept(logs).map(|(_, gap)| gap.end - gap.start).sum()
     }
 
     /// Forgets the older copies that are no longer needed, or that `log` has removed.
@@ -167,12 +187,16 @@ impl Gaps {
             Some(_) if self.by_log.keys().any(begins_with_copy) => Restorable::Now,
             Some(_) => Restorable::AfterLost,
         };
+        if !self.is_exact() && self.kept(logs).next().is_some() {
+            self.keep_from = Some(log.removed_through().next());
+        }
     }
 
     /// Gives up the older copies, so that their segments can be removed.
     pub(crate) fn forget_older_copies(&mut self) {
         let by_log = std::mem::take(&mut self.by_log);
-        *self = Gaps { is_exact: self.is_exact, ..Gaps::new(self.last_slot, by_log) };
+        let Gaps { has_read_all, rescan_at, .. } = *self;
+        *self = Gaps { has_read_all, rescan_at, ..Gaps::new(self.last_slot, by_log) };
     }
 
     /// Updates the gaps after a missing slot has been appended to `log`.
@@ -191,10 +215,6 @@ impl Gaps {
     /// because the scan of segment compaction finds no other. The rest are noted as older copies.
     fn note_held(&mut self, slot: Slot, layout: &SlotLayout, logs: &Logs) {
         self.close(layout, |gap| gap.is_original != layout.is_relocated() && gap.slot <= slot);
-        self.note_older(slot, layout, logs);
-    }
-
-    fn note_older(&mut self, slot: Slot, layout: &SlotLayout, logs: &Logs) {
         if self.damaged.contains(&slot) {
             return;
         }
@@ -318,6 +338,10 @@ impl Gaps {
         }
         runs.into_iter().map(|(_, id, run, _)| (id, run)).collect()
     }
+}
+
+fn warn_of_failed_scan(error: &LogError) {
+    warn!(%error, "cannot tell which records the log lacks; restart the node if this persists");
 }
 
 /// Visits the layout of every slot that `log` holds, as far as its footers can be read.

@@ -225,9 +225,14 @@ impl NodeReport<'_> {
     }
 
     fn older_copies(&self) -> Option<LimitStatus> {
-        let gaps = self.snapshots.backfill().gaps()?;
-        let (used, max) = gaps.older_copy_counts(self.applier.machine().logs())?;
-        Some(LimitStatus { name: LimitStatus::OLDER_COPIES.to_owned(), key_space: None, used, max })
+        let gaps = self.snapshots.backfill().gaps().filter(|gaps| gaps.keep_from().is_some())?;
+        let max = gaps.missing_records(self.applier.machine().logs());
+        let (name, used) = if gaps.is_exact() {
+            (LimitStatus::OLDER_COPIES, gaps.restorable_records().min(max))
+        } else {
+            (LimitStatus::UNCERTAIN_RECORDS, max)
+        };
+        (used > 0).then(|| LimitStatus { name: name.to_owned(), key_space: None, used, max })
     }
 
     fn snapshot_status(&self) -> Option<SnapshotStatus> {

@@ -247,6 +247,13 @@ impl Compaction {
         }
     }
 
+    /// Undoes [`Compaction::abandon`], because the slot may now stand for more records.
+    pub(crate) fn withdraw_abandonment(&mut self, slot: Slot) {
+        if self.abandoned.remove(&slot) {
+            warn!(%slot, "found more damage, and stopped discarding the records of a lost slot");
+        }
+    }
+
     /// When [`Compaction::advance`] has something to do, where `applied` is the last applied slot.
     pub(crate) fn next_deadline(&self, applied: Slot) -> Option<Instant> {
         let reads = matches!(self.step, CompactionStep::Reading(_) | CompactionStep::Restoring(_));
