@@ -314,8 +314,11 @@ fn damage_that_is_found_during_an_abandonment_needs_another_one() {
 #[test]
 fn copies_in_a_segment_that_cannot_be_opened_for_a_while_are_restored() {
     let (mut cluster, log) = disaster_of_large_records(&[HOLDER], None);
+    // Wait for the first pass of the scrub, which would stop the node if it missed a file.
+    let passes = |of: &Cluster| of.nodes[HOLDER].log().matches("verified all segments").count();
+    let earlier = passes(&cluster);
     cluster.start_node_with(HOLDER, &FLAGS);
-    cluster.nodes[HOLDER].wait_for_log("recovered the log");
+    wait_for("the scrub has ended", || (passes(&cluster) > earlier).then_some(()));
     let segment = segment_path(&cluster.nodes[HOLDER].data, 3);
     let aside = segment.with_extension("aside");
     std::fs::rename(&segment, &aside).unwrap();
