@@ -219,8 +219,7 @@ impl Log {
     /// segments. Blocks, and reads every index footer.
     ///
     /// # Errors
-    /// A footer is damaged or cannot be read. The other segments have still been visited. The
-    /// error is [`LogError::Corrupt`] only if every footer that was left out is damaged.
+    /// A footer is damaged or cannot be read. The other segments have still been visited.
     pub fn visit_layouts<S: Storage>(
         &mut self,
         storage: &mut S,

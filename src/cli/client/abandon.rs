@@ -25,7 +25,8 @@ const RETRY: &str = "check `loggos status` and retry";
 
 /// What to say about a member for which [`has_unread_index`] holds.
 pub(crate) const UNREAD_INDEX: &str = "cannot read the index of a segment, which may hold older \
-    copies: fix the error in its log, and restart it if the error persists";
+    copies: fix the error in its log, or else copy its directory and restart it, which may give \
+    those copies up";
 
 /// The records that the leader cannot read, and that no other member that answers has.
 pub(crate) fn lost_records(group: &GroupStatus) -> Vec<&LostRecords> {

@@ -86,12 +86,7 @@ pub(crate) fn visit_layouts(
     let mut replay = Replay { storage, shared, footers, through, reader, opened, bytes: 0 };
     let mut result = Ok(());
     for number in indexed {
-        match replay.read_footer(number) {
-            Ok(entries) => visit_all(&entries),
-            // Damage must not hide an error that may pass.
-            Err(LogError::Corrupt(_)) if result.is_err() => {}
-            Err(error) => result = Err(error),
-        }
+        result = result.and(replay.read_footer(number).map(|entries| visit_all(&entries)));
     }
     replay.close();
     if result.is_err() && !shared.index.summaries.is_empty() {

@@ -273,26 +273,48 @@ fn full_survivor_gives_way_while_its_copies_wait_for_an_operator() {
 #[test]
 fn damage_costs_only_the_copies_in_the_damaged_entry_or_segment() {
     const SEGMENT: u64 = 3;
-    let (cluster, log) = disaster_with_damage(&[HOLDER], None, &SCRUB);
+    let (mut cluster, log) = disaster_with_damage(&[HOLDER], None, &SCRUB);
     let holder = &cluster.nodes[HOLDER];
     // New checkpoints drop the old segments' indexes from memory.
     append_megabytes(&cluster, 30);
-    let bytes = std::fs::read(segment_path(&holder.data, SEGMENT)).unwrap();
-    let is_in_segment = |number: &u64| {
-        let prefix = &record(*number)[..64];
-        bytes.windows(prefix.len()).any(|at| at == prefix)
-    };
-    let mut expected = Vec::from_iter(LARGE_RECORDS.filter(is_in_segment));
+    let mut expected = numbers_in_segment(&cluster, SEGMENT);
     expected.insert(0, LARGE_RECORDS.start);
-    flip(&holder.data, SEGMENT, bytes.len() as u64 - 1);
-    holder.wait_for_log("slots of a damaged index footer");
+    let segment = segment_path(&holder.data, SEGMENT);
+    flip(&holder.data, SEGMENT, segment.metadata().unwrap().len() - 1);
+    holder.wait_for_log("cannot tell which records the log lacks");
+    assert_eq!(advised_command(&cluster), None);
+
+    cluster.kill_node(HOLDER);
+    cluster.start_node_with(HOLDER, &FLAGS);
     let left = LARGE_RECORDS.count() - expected.len();
     wait_for("the damaged copies no longer count", || {
+        cluster.nodes[HOLDER].status()?;
         (older_copies(&cluster) == left as u64).then_some(())
     });
 
     abandon_until_restored(&cluster);
     assert_eq!(lost_numbers(&cluster, log), expected);
+}
+
+#[test]
+fn copy_that_is_unreadable_for_a_while_keeps_its_segment_and_is_restored() {
+    let (mut cluster, log) = disaster_of_large_records(&[HOLDER], None);
+    let last = numbers_in_segment(&cluster, 2).pop().unwrap();
+    flip_record(&cluster.nodes[HOLDER].data, last);
+    [WITNESS, HOLDER].into_iter().for_each(|index| cluster.start_node_with(index, &FLAGS));
+    let holder = &cluster.nodes[HOLDER];
+    let is_listed = || {
+        let lost = holder.status()?.damage.lost;
+        Some(lost.iter().any(|lost| lost.log == "kept-0"))
+    };
+    wait_for("the record counts as lost", || is_listed().filter(|is_listed| *is_listed));
+    // New checkpoints would free the segment if nothing kept it.
+    append_megabytes(&cluster, 30);
+
+    flip_record(&holder.data, last);
+    wait_for("it is restored", || read_own(&cluster, HOLDER, log, last - LARGE_RECORDS.start).ok());
+    abandon_until_restored(&cluster);
+    assert_eq!(lost_numbers(&cluster, log), [0; 0]);
 }
 
 #[test]
@@ -333,6 +355,16 @@ fn copies_in_a_segment_that_cannot_be_opened_for_a_while_are_restored() {
     std::fs::rename(&aside, &segment).unwrap();
     abandon_until_restored(&cluster);
     assert_eq!(lost_numbers(&cluster, log), [0; 0]);
+}
+
+/// Those of the large records that are in this segment of the holder.
+fn numbers_in_segment(cluster: &Cluster, segment: u64) -> Vec<u64> {
+    let bytes = std::fs::read(segment_path(&cluster.nodes[HOLDER].data, segment)).unwrap();
+    let is_in_segment = |number: &u64| {
+        let prefix = &record(*number)[..64];
+        bytes.windows(prefix.len()).any(|at| at == prefix)
+    };
+    LARGE_RECORDS.filter(is_in_segment).collect()
 }
 
 /// Those of the large records that were replaced with placeholders. The others must be intact.

@@ -46,14 +46,16 @@ pub struct Gaps {
     last_slot: Slot,
     /// The missing ranges of records of each log, sorted by position.
     by_log: BTreeMap<LogId, Vec<KeptRun>>,
-    /// Whether some scan has read every footer. Until then, `by_log` may list too much.
-    has_read_all: bool,
-    /// When to repeat a scan that has failed. Until one succeeds, `older` may list too little.
+    /// When to repeat a scan that has failed. Until one succeeds, `by_log` may list too much and
+    /// `older` too little.
     rescan_at: Option<Instant>,
     rescan_pause: Duration,
     older: OlderCopies,
-    /// The slots that were found damaged, and so supply no older copies.
+    /// The slots that the log considered damaged at the last look.
     damaged: BTreeSet<Slot>,
+    /// The older copies in those slots. Their records count as lost, but their segments stay until
+    /// an operator abandons them, because a later read may succeed.
+    unreadable: OlderCopies,
     /// The first slot that may hold an older copy. This and the fields below may be out of date
     /// until the next [`Gaps::review`].
     keep_from: Option<Slot>,
@@ -100,7 +102,6 @@ impl Gaps {
         let mut gaps = Gaps::new(log.trimmed(), by_log);
         gaps.damaged.extend(log.damaged_slots());
         let read = visit_held(storage, log, |slot, layout| gaps.note_held(slot, layout, logs));
-        gaps.has_read_all = read.is_ok();
         gaps.rescan_at = read.is_err().then(Instant::default);
         gaps.review(logs, log);
         (gaps, read)
@@ -116,8 +117,9 @@ impl Gaps {
         self.rescan_at.is_none()
     }
 
-    /// Lists the older copies afresh if `log` has found new damage, or a failed scan is due again.
-    /// Returns whether it did. This blocks, but only the footers can tell where the copies are.
+    /// Lists the older copies afresh if `log` has found new damage, has read a damaged copy after
+    /// all, or a failed scan is due again. Returns whether it did. This blocks, but only the
+    /// footers can tell where the copies are.
     pub(crate) fn rescan<S: Storage>(
         &mut self,
         now: Instant,
@@ -125,19 +127,18 @@ impl Gaps {
         log: &mut Log,
         logs: &Logs,
     ) -> bool {
-        let known = self.damaged.len();
-        self.damaged.extend(log.damaged_slots());
-        let is_due = self.damaged.len() > known || self.rescan_at.is_some_and(|at| at <= now);
+        let before = std::mem::replace(&mut self.damaged, log.damaged_slots().collect());
+        // The log also forgets the damage of slots that it need not keep.
+        let first_kept = self.unreadable.first_slot().unwrap_or(Slot::MAX);
+        let is_due = !self.damaged.is_subset(&before)
+            || before.range(first_kept..).any(|slot| !self.damaged.contains(slot))
+            || self.rescan_at.is_some_and(|at| at <= now);
         if !is_due || self.keep_from.is_none() {
             return false;
         }
-        self.older = OlderCopies::default();
+        (self.older, self.unreadable) = Default::default();
         match visit_held(storage, log, |slot, layout| self.note_held(slot, layout, logs)) {
-            Ok(()) => (self.has_read_all, self.rescan_at) = (true, None),
-            Err(error @ LogError::Corrupt(_)) if self.has_read_all => {
-                warn!(%error, "cannot restore the older copies in a segment");
-                self.rescan_at = None;
-            }
+            Ok(()) => self.rescan_at = None,
             Err(error) => {
                 warn_of_failed_scan(&error);
                 self.rescan_pause =
@@ -171,32 +172,34 @@ impl Gaps {
 
     /// Forgets the older copies that are no longer needed, or that `log` has removed.
     pub(crate) fn review(&mut self, logs: &Logs, log: &Log) {
-        self.older.retain(|id, stretch| {
-            stretch.first_slot > log.removed_through()
-                && usable_part(logs, id, Position(0), stretch).is_some()
-        });
+        for copies in [&mut self.older, &mut self.unreadable] {
+            copies.retain(|id, stretch| {
+                stretch.first_slot > log.removed_through()
+                    && usable_part(logs, id, Position(0), stretch).is_some()
+            });
+        }
         let usable = self.older.iter().filter_map(|(id, at, of)| usable_part(logs, id, at, &of));
         self.restorable_records = usable.map(|part| part.end.0 - part.start.0).sum();
-        self.keep_from = self.older.first_slot();
         let begins_with_copy = |id: &LogId| {
             let first = self.kept_of(logs, *id).next();
             first.is_some_and(|gap| self.older_copy(logs, *id, gap.start).is_some())
         };
-        self.restorable = match self.keep_from {
+        self.restorable = match self.older.first_slot() {
             None => Restorable::Nothing,
             Some(_) if self.by_log.keys().any(begins_with_copy) => Restorable::Now,
             Some(_) => Restorable::AfterLost,
         };
-        if !self.is_exact() && self.kept(logs).next().is_some() {
-            self.keep_from = Some(log.removed_through().next());
-        }
+        self.keep_from = if !self.is_exact() && self.kept(logs).next().is_some() {
+            Some(log.removed_through().next())
+        } else {
+            self.older.first_slot().into_iter().chain(self.unreadable.first_slot()).min()
+        };
     }
 
     /// Gives up the older copies, so that their segments can be removed.
     pub(crate) fn forget_older_copies(&mut self) {
         let by_log = std::mem::take(&mut self.by_log);
-        let Gaps { has_read_all, rescan_at, .. } = *self;
-        *self = Gaps { has_read_all, rescan_at, ..Gaps::new(self.last_slot, by_log) };
+        *self = Gaps { rescan_at: self.rescan_at, ..Gaps::new(self.last_slot, by_log) };
     }
 
     /// Updates the gaps after a missing slot has been appended to `log`.
@@ -215,15 +218,14 @@ impl Gaps {
     /// because the scan of segment compaction finds no other. The rest are noted as older copies.
     fn note_held(&mut self, slot: Slot, layout: &SlotLayout, logs: &Logs) {
         self.close(layout, |gap| gap.is_original != layout.is_relocated() && gap.slot <= slot);
-        if self.damaged.contains(&slot) {
-            return;
-        }
+        let copies =
+            if self.damaged.contains(&slot) { &mut self.unreadable } else { &mut self.older };
         for span in &layout.spans {
             let gaps = self.by_log.get(&span.log).into_iter().flatten();
             for Range { start, end } in gaps.filter_map(|gap| overlap(gap, span)) {
                 let start = start.max(logs.unswept_from(span.log, slot));
                 if start < end {
-                    self.older.insert(span.log, start..end, slot);
+                    copies.insert(span.log, start..end, slot);
                     self.keep_from = Some(self.keep_from.map_or(slot, |first| first.min(slot)));
                 }
             }
@@ -241,7 +243,8 @@ impl Gaps {
             let Some(gaps) = self.by_log.get_mut(&span.log) else { continue };
             let closed = gaps.iter().filter(|gap| counts_for(gap));
             for positions in closed.filter_map(|gap| overlap(gap, span)) {
-                self.older.remove(span.log, positions);
+                self.older.remove(span.log, positions.clone());
+                self.unreadable.remove(span.log, positions);
             }
             let cut = |gap: &KeptRun| {
                 if !counts_for(gap) {
@@ -341,7 +344,7 @@ impl Gaps {
 }
 
 fn warn_of_failed_scan(error: &LogError) {
-    warn!(%error, "cannot tell which records the log lacks; restart the node if this persists");
+    warn!(%error, "cannot tell which records the log lacks; see `loggos status`");
 }
 
 /// Visits the layout of every slot that `log` holds, as far as its footers can be read.
