@@ -468,11 +468,12 @@ impl Node {
         let kept = self.kept_slots();
         let elsewhere = (kept.spared_from_restoring(), kept.has_whole_peer());
         let logs = self.applier.machine().logs();
-        if let Some(gaps) = self.snapshots.backfill_mut().gaps_mut()
-            && gaps.rescan(now, io, &mut self.log, logs)
-        {
-            self.proposer.compaction.withdraw_abandonment(gaps.last_slot());
-            self.snapshots.backfill_mut().ask_again();
+        if let Some(gaps) = self.snapshots.backfill_mut().gaps_mut() {
+            gaps.reread_damaged(now, &mut self.log);
+            if gaps.rescan(now, io, &mut self.log, logs) {
+                self.proposer.compaction.withdraw_abandonment(gaps.last_slot());
+                self.snapshots.backfill_mut().ask_again();
+            }
         }
         self.snapshots.backfill_mut().review(now, elsewhere, logs, &self.log);
         let leads = self.leads();

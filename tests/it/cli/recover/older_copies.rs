@@ -312,7 +312,8 @@ fn copy_that_is_unreadable_for_a_while_keeps_its_segment_and_is_restored() {
     append_megabytes(&cluster, 30);
 
     flip_record(&holder.data, last);
-    wait_for("it is restored", || read_own(&cluster, HOLDER, log, last - LARGE_RECORDS.start).ok());
+    wait_for("it was read again", || holder.status().filter(|of| of.damage.unrepaired_slots == 0));
+    wait_for("it is no longer listed", || is_listed().filter(|is_listed| !is_listed));
     abandon_until_restored(&cluster);
     assert_eq!(lost_numbers(&cluster, log), [0; 0]);
 }

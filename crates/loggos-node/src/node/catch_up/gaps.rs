@@ -25,6 +25,9 @@ use super::older_copies::{OlderCopies, Stretch};
 /// The pause after a scan of the footers has failed. It doubles each time, because a scan blocks.
 const RESCAN_PAUSE_MIN: Duration = Duration::from_millis(250);
 const RESCAN_PAUSE_MAX: Duration = Duration::from_mins(1);
+/// How often the damaged slots with older copies are read again, and how many at a time.
+const REREAD_INTERVAL: Duration = Duration::from_secs(5);
+const REREAD_SLOTS_MAX: usize = 1024;
 
 /// What a replica could do for its missing records if it led.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -56,6 +59,7 @@ pub struct Gaps {
     /// The older copies in those slots. Their records count as lost, but their segments stay until
     /// an operator abandons them, because a later read may succeed.
     unreadable: OlderCopies,
+    reread_at: Instant,
     /// The first slot that may hold an older copy. This and the fields below may be out of date
     /// until the next [`Gaps::review`].
     keep_from: Option<Slot>,
@@ -147,6 +151,16 @@ impl Gaps {
             }
         }
         true
+    }
+
+    /// Has `log` read the damaged slots of older copies again. No peer is asked for slots that old,
+    /// so nothing else would notice that an error has passed.
+    pub(crate) fn reread_damaged(&mut self, now: Instant, log: &mut Log) {
+        if let Some(first) = self.unreadable.first_slot().filter(|_| self.reread_at <= now) {
+            let slots = self.damaged.range(first..).take(REREAD_SLOTS_MAX);
+            slots.for_each(|slot| log.note_unavailable(*slot));
+            self.reread_at = now + REREAD_INTERVAL;
+        }
     }
 
     pub(crate) fn last_slot(&self) -> Slot {
