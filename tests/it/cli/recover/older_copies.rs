@@ -271,6 +271,34 @@ fn full_survivor_gives_way_while_its_copies_wait_for_an_operator() {
 }
 
 #[test]
+fn unreadable_copy_can_be_abandoned_after_restoring_has_filled_the_disk() {
+    let Some(disk) = small_disk() else { return };
+    let mut cluster = members(&[HOLDER], Some(&disk));
+    let (client, logs) = (cluster.client(), create_logs(&cluster, 2));
+    let numbers = LARGE_RECORDS.start + 1..LARGE_RECORDS.start + 61;
+    client.of_log(logs[0]).append(&[record(LARGE_RECORDS.start)]).unwrap();
+    let large = client.of_log(logs[1]);
+    numbers.clone().for_each(|number| _ = large.append(&[record(number)]).unwrap());
+    lose_voters_after_a_checkpoint(&mut cluster, &[HOLDER]);
+    flip_record(&cluster.nodes[HOLDER].data, LARGE_RECORDS.start);
+    cluster.start_node_with(WITNESS, &FLAGS);
+    start_holder(&mut cluster);
+    wait_for("the disk is full", || cluster.nodes[HOLDER].status().filter(|of| of.disk_full));
+    wait_for("the status names the lost record", || advised_command(&cluster));
+    wait_for("restoring has stopped", || {
+        let before = older_copies(&cluster);
+        std::thread::sleep(Duration::from_secs(1));
+        (older_copies(&cluster) == before).then_some(())
+    });
+
+    abandon_until_restored(&cluster);
+    for (position, number) in (0..).zip(numbers) {
+        let read = read_own(&cluster, HOLDER, logs[1], position).unwrap();
+        assert!(read.iter().next().unwrap().bytes == record(number), "record {number}");
+    }
+}
+
+#[test]
 fn damage_costs_only_the_copies_in_the_damaged_entry_or_segment() {
     const SEGMENT: u64 = 3;
     let (mut cluster, log) = disaster_with_damage(&[HOLDER], None, &SCRUB);
@@ -386,15 +414,19 @@ fn disaster_of_large_records(learners: &[usize], disk: Option<&LoopDisk>) -> (Cl
     let log = create_logs(&cluster, 1)[0];
     let client = cluster.client().of_log(log);
     LARGE_RECORDS.for_each(|number| _ = client.append(&[record(number)]).unwrap());
-    // Damage after the last checkpoint would end the replay of the log instead.
-    let written = client.status().unwrap().chosen;
+    lose_voters_after_a_checkpoint(&mut cluster, learners);
+    (cluster, log)
+}
+
+/// The holder gets a checkpoint first, because damage after its last one would end its replay.
+fn lose_voters_after_a_checkpoint(cluster: &mut Cluster, learners: &[usize]) {
+    let written = cluster.client().status().unwrap().chosen;
     wait_for("the holder has the records", || {
         cluster.nodes[HOLDER].status().filter(|of| of.durable.min(of.applied) >= written)
     });
     cluster.restart_from_a_checkpoint(HOLDER);
-    stop_survivors(&mut cluster);
-    lose_voters(&mut cluster, learners);
-    (cluster, log)
+    stop_survivors(cluster);
+    lose_voters(cluster, learners);
 }
 
 /// Starts the survivors of one log, whose first record is damaged at the holder. The other records

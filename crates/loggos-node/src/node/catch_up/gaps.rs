@@ -25,9 +25,9 @@ use super::older_copies::{OlderCopies, Stretch};
 /// The pause after a scan of the footers has failed. It doubles each time, because a scan blocks.
 const RESCAN_PAUSE_MIN: Duration = Duration::from_millis(250);
 const RESCAN_PAUSE_MAX: Duration = Duration::from_mins(1);
-/// How often the damaged slots with older copies are read again, and how many at a time.
+/// How often the damaged slots with older copies are read again, and how many in one review.
 const REREAD_INTERVAL: Duration = Duration::from_secs(5);
-const REREAD_SLOTS_MAX: usize = 1024;
+const REREAD_SLOTS_MAX: usize = 256;
 
 /// What a replica could do for its missing records if it led.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -39,6 +39,18 @@ pub(crate) enum Restorable {
     AfterLost,
     /// It can restore the first missing record of some log.
     Now,
+}
+
+/// The next run to copy on the way to a stretch of older copies.
+struct Step {
+    /// The first slot of the stretch.
+    slot: Slot,
+    log: LogId,
+    run: KeptRun,
+    /// Whether the run does not hold the stretch, but must be copied before it.
+    is_detour: bool,
+    /// Whether the run begins with a lost record.
+    is_blocked: bool,
 }
 
 /// The retained records that are missing from this replica's disk.
@@ -59,7 +71,9 @@ pub struct Gaps {
     /// The older copies in those slots. Their records count as lost, but their segments stay until
     /// an operator abandons them, because a later read may succeed.
     unreadable: OlderCopies,
+    /// When, and from which slot on, those slots are next read again.
     reread_at: Instant,
+    reread_from: Slot,
     /// The first slot that may hold an older copy. This and the fields below may be out of date
     /// until the next [`Gaps::review`].
     keep_from: Option<Slot>,
@@ -157,9 +171,12 @@ impl Gaps {
     /// so nothing else would notice that an error has passed.
     pub(crate) fn reread_damaged(&mut self, now: Instant, log: &mut Log) {
         if let Some(first) = self.unreadable.first_slot().filter(|_| self.reread_at <= now) {
-            let slots = self.damaged.range(first..).take(REREAD_SLOTS_MAX);
-            slots.for_each(|slot| log.note_unavailable(*slot));
-            self.reread_at = now + REREAD_INTERVAL;
+            let mut slots = self.damaged.range(first.max(self.reread_from)..).copied();
+            slots.by_ref().take(REREAD_SLOTS_MAX).for_each(|slot| log.note_unavailable(slot));
+            self.reread_from = slots.next().unwrap_or(Slot::NONE);
+            if self.reread_from == Slot::NONE {
+                self.reread_at = now + REREAD_INTERVAL;
+            }
         }
     }
 
@@ -326,34 +343,54 @@ impl Gaps {
         usable_part(logs, log, first, &stretch)?.contains(&position).then_some(stretch.first_slot)
     }
 
+    /// The next run to copy for each stretch of older copies before the first needed slot.
+    fn steps<'a>(&'a self, machine: &'a StateMachine) -> impl Iterator<Item = Step> + 'a {
+        let (logs, first_needed) = (machine.logs(), machine.first_needed_slot());
+        let order =
+            if machine.relocates_any_run() { CopyOrder::Slots } else { CopyOrder::Positions };
+        let stretches = self.older.iter().chain(self.unreadable.iter());
+        let unneeded = stretches.filter(move |(_, _, of)| of.first_slot < first_needed);
+        unneeded.filter_map(move |(log, first, stretch)| {
+            let wanted = usable_part(logs, log, first, &stretch)?.start;
+            let run = logs.run_towards(log, wanted, order)?;
+            let is_missing = self.end_of(log, run.first).is_some();
+            Some(Step {
+                slot: stretch.first_slot,
+                log,
+                run,
+                is_detour: !(run.first..run.end).contains(&wanted),
+                is_blocked: is_missing && self.older_copy(logs, log, run.first).is_none(),
+            })
+        })
+    }
+
+    /// Whether the oldest segment must stay until an operator acts, so that no copy can free space.
+    pub(crate) fn blocks_freeing(&self, machine: &StateMachine, log: &Log) -> bool {
+        let Some(last) = self.keep_from.map(|first| log.segment_end_from(first)) else {
+            return false;
+        };
+        !self.is_exact() || self.steps(machine).any(|step| step.is_blocked && step.slot <= last)
+    }
+
     /// The runs to copy in order to free the oldest segment that is kept only for its older copies.
-    /// Runs that begin with a lost record are left out.
+    /// Runs that begin with a lost record are left out, unless it may be replaced.
     pub(crate) fn runs_to_restore(
         &self,
         machine: &StateMachine,
         log: &Log,
+        may_replace: bool,
     ) -> BTreeMap<LogId, KeptRun> {
-        let (logs, first_needed) = (machine.logs(), machine.first_needed_slot());
-        let order =
-            if machine.relocates_any_run() { CopyOrder::Slots } else { CopyOrder::Positions };
-        let unneeded = self.older.iter().filter(|(_, _, of)| of.first_slot < first_needed);
-        let mut runs = Vec::from_iter(unneeded.filter_map(|(id, first, stretch)| {
-            let wanted = usable_part(logs, id, first, &stretch)?.start;
-            let run = logs.run_towards(id, wanted, order)?;
-            let is_held = self.end_of(id, run.first).is_none();
-            let can_begin = is_held || self.older_copy(logs, id, run.first).is_some();
-            let is_detour = !(run.first..run.end).contains(&wanted);
-            can_begin.then_some((stretch.first_slot, id, run, is_detour))
-        }));
+        let mut runs =
+            Vec::from_iter(self.steps(machine).filter(|of| may_replace || !of.is_blocked));
         // The oldest run of a log comes last, and so replaces its others.
-        runs.sort_by_key(|(slot, ..)| Reverse(*slot));
-        let last = runs.last().map(|(slot, ..)| log.segment_end_from(*slot));
-        runs.retain(|(slot, ..)| Some(*slot) <= last);
+        runs.sort_by_key(|step| Reverse(step.slot));
+        let last = runs.last().map(|step| log.segment_end_from(step.slot));
+        runs.retain(|step| Some(step.slot) <= last);
         // A log that must first finish its lap keeps the segment, whatever the others copy.
-        if runs.iter().any(|(.., is_detour)| *is_detour) {
-            runs.retain(|(.., is_detour)| *is_detour);
+        if runs.iter().any(|step| step.is_detour) {
+            runs.retain(|step| step.is_detour);
         }
-        runs.into_iter().map(|(_, id, run, _)| (id, run)).collect()
+        runs.into_iter().map(|step| (step.log, step.run)).collect()
     }
 }
 

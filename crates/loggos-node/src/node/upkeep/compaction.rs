@@ -52,7 +52,7 @@ use crate::node::options::NodeOptions;
 use loggos_base::limits::{KIB, MIB};
 use loggos_base::{Batch, Instant, LogId, Slot};
 use loggos_io::Io;
-use loggos_log::{Log, NotStored, ReadEntry};
+use loggos_log::{Log, NotStored, ReadEntry, RoomLevel};
 use loggos_protocol::LimitStatus;
 use loggos_state::{BatchBuilder, CopyOrder, Logs, StateMachine};
 
@@ -468,7 +468,13 @@ impl Compaction {
             let copy = self.last_slot_over(EXCESS_TO_BEGIN, live_bytes * 7 / 6, log).min(trimmed);
             (trimmed, copy, first_unscanned(machine, self.scanned) <= to_begin || first <= copy)
         };
-        if !log.has_room_for_copies() || (self.pass.is_none() && !is_due) {
+        let may_replace =
+            gaps.is_some_and(|gaps| gaps.is_exact() && self.abandoned.contains(&gaps.last_slot()));
+        // Copies that free nothing must not use up the reserve, which an abandonment will need.
+        let awaits_operator = !may_replace
+            && log.room_level() < RoomLevel::Appends
+            && gaps.is_some_and(|gaps| gaps.blocks_freeing(machine, log));
+        if awaits_operator || !log.has_room_for_copies() || (self.pass.is_none() && !is_due) {
             return self.pause(now);
         }
         self.is_urgent = first <= to_hurry;
@@ -483,7 +489,8 @@ impl Compaction {
         if order == CopyOrder::Slots {
             pass.moving.clear();
         }
-        if let Some(round) = gaps.and_then(|gaps| Round::of_older_copies(gaps, machine, log)) {
+        let restoring = gaps.and_then(|of| Round::of_older_copies(of, machine, log, may_replace));
+        if let Some(round) = restoring {
             return CompactionStep::Scanning(round);
         }
         if let Some(round) = Round::begin(machine, &pass.moving, horizons, self.scanned, order) {

@@ -142,8 +142,13 @@ impl Round {
     }
 
     /// Begins a round for the oldest segment that is kept only for its older copies, if any is.
-    pub(super) fn of_older_copies(gaps: &Gaps, machine: &StateMachine, log: &Log) -> Option<Round> {
-        let runs = gaps.runs_to_restore(machine, log);
+    pub(super) fn of_older_copies(
+        gaps: &Gaps,
+        machine: &StateMachine,
+        log: &Log,
+        may_replace: bool,
+    ) -> Option<Round> {
+        let runs = gaps.runs_to_restore(machine, log, may_replace);
         let copies = |(id, run)| (id, Copies::new(run, machine.logs().cleanings().generation(id)));
         Round::of(runs.into_iter().map(copies).collect())
     }
