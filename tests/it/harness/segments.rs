@@ -47,12 +47,15 @@ pub(crate) fn flip(data: &Path, segment: u64, offset: u64) {
 /// Damages the record of position `number`, wherever it is stored. Its offset cannot be calculated,
 /// because a change of leader or a retry writes earlier records twice.
 pub(crate) fn flip_record(data: &Path, number: u64) {
+    segment_numbers(data).into_iter().for_each(|segment| flip_record_in(data, segment, number));
+}
+
+/// Like [`flip_record`], in one segment. The node may add and remove others in the meantime.
+pub(crate) fn flip_record_in(data: &Path, segment: u64, number: u64) {
     let prefix = &record(number)[..64];
-    for segment in segment_numbers(data) {
-        let bytes = std::fs::read(segment_path(data, segment)).expect("it can be read");
-        for (start, _) in bytes.windows(prefix.len()).enumerate().filter(|(_, at)| *at == prefix) {
-            flip(data, segment, (start + RECORD_BYTES / 2) as u64);
-        }
+    let bytes = std::fs::read(segment_path(data, segment)).expect("it can be read");
+    for (start, _) in bytes.windows(prefix.len()).enumerate().filter(|(_, at)| *at == prefix) {
+        flip(data, segment, (start + RECORD_BYTES / 2) as u64);
     }
 }
 

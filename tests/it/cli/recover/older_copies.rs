@@ -12,7 +12,7 @@ use loggos_protocol::LimitStatus;
 use super::recover;
 use crate::harness::loop_disk::LoopDisk;
 use crate::harness::segments::{
-    flip, flip_record, read_own, record, segment_numbers, segment_path,
+    flip, flip_record, flip_record_in, read_own, record, segment_numbers, segment_path,
 };
 use crate::harness::{Cluster, run, skip, stdout, wait_for};
 
@@ -339,7 +339,7 @@ fn copy_that_is_unreadable_for_a_while_keeps_its_segment_and_is_restored() {
     // New checkpoints would free the segment if nothing kept it.
     append_megabytes(&cluster, 30);
 
-    flip_record(&holder.data, last);
+    flip_record_in(&holder.data, 2, last);
     wait_for("it was read again", || holder.status().filter(|of| of.damage.unrepaired_slots == 0));
     wait_for("it is no longer listed", || is_listed().filter(|is_listed| !is_listed));
     abandon_until_restored(&cluster);
