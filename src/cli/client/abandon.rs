@@ -75,8 +75,8 @@ pub(crate) fn possible_holders(group: &GroupStatus) -> Vec<(u16, String)> {
             let remedy = if status.disk_full {
                 format!(
                     "its disk is full, so run {transfer}, which stops appends for up to a minute, \
-                     and in that time abandon whatever `loggos status` still lists. If it is too full \
-                     to keep the lead, add space to its disk"
+                     and in that time abandon whatever `loggos status` still lists. If it is too \
+                     full to keep the lead, add space to its disk"
                 )
             } else {
                 format!("wait for that, or run {transfer}")
