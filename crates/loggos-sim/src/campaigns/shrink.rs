@@ -24,11 +24,9 @@ pub struct Shrunk {
 /// in the same check.
 pub fn shrink(seed: u64, start: &Limits, fails: &mut dyn FnMut(&Limits) -> bool) -> Shrunk {
     let mut shrinker = Shrinker { limits: start.clone(), tries: 0, fails };
-    // Fault classes that the seed did not draw have no effect, so drop them without a run.
-    let plan = Plan::draw(seed, start);
-    shrinker.limits.faults = plan.faults;
-    shrinker.limits.nodes_max = plan.nodes;
-    shrinker.limits.clients_max = plan.clients;
+    // Limiting a seed to what it drew usually changes nothing, but with a focus it can.
+    let Plan { faults, nodes: nodes_max, clients: clients_max, .. } = Plan::draw(seed, start);
+    shrinker.try_limits(Limits { faults, nodes_max, clients_max, ..start.clone() });
     loop {
         let before = shrinker.limits.clone();
         shrinker.lessen_faults();
@@ -125,6 +123,12 @@ impl Shrinker<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn run_that_fails_only_with_its_own_limits_keeps_them() {
+        let start = Limits::default();
+        assert_eq!(shrink(1, &start, &mut |limits| *limits == start).limits, start);
+    }
 
     #[test]
     fn shrinks_every_dimension() {
