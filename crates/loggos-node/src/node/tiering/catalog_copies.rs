@@ -48,6 +48,7 @@ impl Catalog {
             before_ms: 0,
             excess_bytes: 0,
             generation: at.machine.logs().cleanings().generation(log),
+            has_aborted: at.machine.logs().transactions().aborted(log).is_some(),
         })
     }
 }

@@ -97,6 +97,7 @@ mod tests {
             before_ms: 0,
             excess_bytes: 0,
             generation: 0,
+            has_aborted: false,
         }];
         let is_used = |uploaded_root: Option<&'static str>| {
             let (options, machine) = (TieringOptions::default(), StateMachine::new());

@@ -161,10 +161,7 @@ impl Round {
         machine: &StateMachine,
     ) -> Round {
         let state = machine.logs();
-        due.retain(|due| {
-            state.transactions().erased(due.log) <= due.run.first
-                || state.cleanings().generation(due.log) == due.generation
-        });
+        due.retain(|due| !due.is_outdated(state));
         let mut starts = Vec::from_iter(due.iter().map(|due| (due.run.slot, due.log)));
         starts.sort_unstable_by(|one, other| other.cmp(one));
         let collect = |(due, growth): (DueLog, _)| (due.log, Collected::new(due, growth, state));
@@ -299,16 +296,17 @@ impl Round {
 
 #[cfg(test)]
 mod tests {
+    use loggos_base::BlockPool;
     use loggos_base::limits::KIB;
     use loggos_protocol::push_record;
-    use loggos_state::KeptRun;
+    use loggos_state::{BatchBuilder, Command, CommandKind, KeptRun};
 
     use super::*;
 
-    fn round_of(logs: u32) -> Round {
+    fn due(log: u32) -> DueLog {
         let run =
             KeptRun { first: Position(0), end: Position(1000), slot: Slot(0), is_original: true };
-        let due = |log| DueLog {
+        DueLog {
             log: LogId(log),
             run,
             first_ms: 0,
@@ -317,7 +315,11 @@ mod tests {
             before_ms: 0,
             excess_bytes: 0,
             generation: 0,
-        };
+            has_aborted: false,
+        }
+    }
+
+    fn round_of(logs: u32) -> Round {
         Round::new((0..logs).map(due).collect(), TieringOptions::default(), &StateMachine::new())
     }
 
@@ -335,6 +337,24 @@ mod tests {
 
     fn memory_of(log: &Collected) -> usize {
         log.data.capacity() + log.arrivals.capacity() * size_of::<Arrival>()
+    }
+
+    #[test]
+    fn log_with_aborted_records_is_left_out_if_it_was_trimmed_or_deleted_since_the_survey() {
+        let (mut machine, mut builder) =
+            (StateMachine::new(), BatchBuilder::new(BlockPool::new(0)));
+        builder.push(&Command::append(LogId(0), 2, &block_of(1).repeat(2)));
+        builder.push(&Command::new(CommandKind::Trim, LogId(0), &1_u64.to_le_bytes()));
+        machine.apply(Slot(1), builder.seal(0).value(), &mut Vec::new()).unwrap();
+        let is_collected = |log, first, has_aborted| {
+            let mut due = DueLog { has_aborted, ..due(log) };
+            due.run.first = Position(first);
+            Round::new(vec![due], TieringOptions::default(), &machine).has_log(LogId(log))
+        };
+        assert!(!is_collected(0, 0, true), "the trim may have retired a range");
+        assert!(!is_collected(7, 0, true), "the log is gone, and its ranges with it");
+        assert!(is_collected(0, 1, true));
+        assert!(is_collected(0, 0, false), "trims alone must not hold up the uploads");
     }
 
     #[test]

@@ -3,7 +3,7 @@
 use loggos_base::{LogId, Slot};
 use loggos_io::tier::{Lineage, TierView};
 use loggos_protocol::tier::{LocalRetention, is_catalog};
-use loggos_state::{Eviction, KeptRun, TierSplit};
+use loggos_state::{Eviction, KeptRun, Logs, TierSplit};
 
 use super::TieringContext;
 
@@ -26,9 +26,20 @@ pub(super) struct DueLog {
     /// The log's generation of sweeps. A later sweep may have retired ranges of aborted records
     /// that are still in the slots of `run`.
     pub generation: u64,
+    /// Whether the log had aborted records. A later trim retires their ranges too.
+    pub has_aborted: bool,
 }
 
 impl DueLog {
+    /// Whether `run` may hold aborted records that `logs` no longer lists. They would be uploaded
+    /// as if they had committed.
+    pub(super) fn is_outdated(&self, logs: &Logs) -> bool {
+        let was_swept = logs.transactions().erased(self.log) > self.run.first
+            && logs.cleanings().generation(self.log) != self.generation;
+        let was_trimmed = logs.get(self.log).is_none_or(|log| log.first > self.run.first);
+        was_swept || (self.has_aborted && was_trimmed)
+    }
+
     fn is_due(&self) -> bool {
         self.run.slot <= self.through_slot
             || self.first_ms < self.before_ms
@@ -121,6 +132,7 @@ impl Survey {
             before_ms: self.now_ms.saturating_sub(age_ms),
             excess_bytes: placed.local_bytes.saturating_sub(local.bytes.unwrap_or(u64::MAX)),
             generation: logs.cleanings().generation(log),
+            has_aborted: logs.transactions().aborted(log).is_some(),
         };
         due.is_due().then_some(due)
     }
