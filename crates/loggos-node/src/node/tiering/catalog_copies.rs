@@ -4,6 +4,7 @@
 //! copy, which is refreshed once per head interval by reading only the new records.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use loggos_base::limits::MIB;
 use loggos_base::{Instant, LogId, Position, Slot};
@@ -47,8 +48,8 @@ impl Catalog {
             through_slot,
             before_ms: 0,
             excess_bytes: 0,
-            generation: at.machine.logs().cleanings().generation(log),
-            has_aborted: at.machine.logs().transactions().aborted(log).is_some(),
+            // Unlike an upload, a copy may go beyond the stable position.
+            aborted: Some(Arc::new(at.machine.logs().transactions().uncommitted(log))),
         })
     }
 }

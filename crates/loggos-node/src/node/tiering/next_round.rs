@@ -31,7 +31,10 @@ impl NextRound {
     ) -> Option<NextRound> {
         let rest = Vec::from_iter(due.into_iter().filter_map(|due| {
             let found = evictions.binary_search_by_key(&due.log, |eviction| eviction.log);
-            found.map_or(Some(due), |index| due.after(&evictions[index]))
+            match found {
+                Ok(index) => due.after(&evictions[index]),
+                Err(_) => Some(due),
+            }
         }));
         (!rest.is_empty()).then(|| NextRound {
             scan: Box::new(Scan::new(Round::new(rest.clone(), options, machine))),
@@ -96,8 +99,7 @@ mod tests {
             through_slot: Slot(7),
             before_ms: 0,
             excess_bytes: 0,
-            generation: 0,
-            has_aborted: false,
+            aborted: None,
         }];
         let is_used = |uploaded_root: Option<&'static str>| {
             let (options, machine) = (TieringOptions::default(), StateMachine::new());

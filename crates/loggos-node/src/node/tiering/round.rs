@@ -5,15 +5,11 @@
 //! describes the rest correctly. The round sees every slot with records of an open log from that
 //! log's run on, so a record that it has not found has its newest copy at or after the cursor.
 
-use std::sync::Arc;
-
 use loggos_base::records::CompressedBlock;
 use loggos_base::{IdMap, LogId, Position, Slot, SlotLayout};
 use loggos_io::tier::{Arrival, RecordBlock};
 use loggos_protocol::sparse::{BLOCK_POSITIONS_MAX, SparseBlock, gap};
-use loggos_state::{
-    BatchView, Eviction, Logs, Ranges, StateMachine, StoredRecords, visit_all_records,
-};
+use loggos_state::{BatchView, Eviction, StateMachine, StoredRecords, visit_all_records};
 
 use super::TieringOptions;
 use super::growth::Growth;
@@ -22,8 +18,6 @@ use super::survey::DueLog;
 /// The records of one log in a round.
 struct Collected {
     due: DueLog,
-    /// The aborted records, which are uploaded as gaps.
-    aborted: Option<Arc<Ranges>>,
     /// The range of records collected so far. Its `end` is the next record to collect.
     eviction: Eviction,
     /// Whether the round still collects records of this log.
@@ -38,16 +32,10 @@ struct Collected {
 }
 
 impl Collected {
-    fn new(due: DueLog, growth: Growth, logs: &Logs) -> Collected {
+    fn new(due: DueLog, growth: Growth) -> Collected {
         let DueLog { log, run, first_ms, .. } = due;
         Collected {
             due,
-            // Only the copy of a catalog goes beyond the stable position.
-            aborted: if logs.stable(log) < Some(run.end) {
-                Some(Arc::new(logs.transactions().uncommitted(log)))
-            } else {
-                logs.transactions().aborted(log).cloned()
-            },
             eviction: Eviction {
                 log,
                 end: run.first,
@@ -76,7 +64,7 @@ impl Collected {
         let (end, mut bytes) = (stored.first.plus(stored.records.into()).min(self.due.run.end), 0);
         while self.eviction.end < end {
             let first = self.eviction.end;
-            let part = self.aborted.as_ref().map_or((end, false), |aborted| {
+            let part = self.due.aborted.as_ref().map_or((end, false), |aborted| {
                 aborted.prefix_of(first..end.min(first.plus(BLOCK_POSITIONS_MAX.into())))
             });
             bytes += self.push_part(stored, part);
@@ -155,16 +143,10 @@ pub(super) struct Round {
 }
 
 impl Round {
-    pub(super) fn new(
-        mut due: Vec<DueLog>,
-        options: TieringOptions,
-        machine: &StateMachine,
-    ) -> Round {
-        let state = machine.logs();
-        due.retain(|due| !due.is_outdated(state));
+    pub(super) fn new(due: Vec<DueLog>, options: TieringOptions, machine: &StateMachine) -> Round {
         let mut starts = Vec::from_iter(due.iter().map(|due| (due.run.slot, due.log)));
         starts.sort_unstable_by(|one, other| other.cmp(one));
-        let collect = |(due, growth): (DueLog, _)| (due.log, Collected::new(due, growth, state));
+        let collect = |(due, growth): (DueLog, _)| (due.log, Collected::new(due, growth));
         let logs: IdMap<_, _> = due.into_iter().zip(Growth::staggered()).map(collect).collect();
         let others = || logs.values().filter(|of| !of.ends_by_itself()).map(|of| &of.due);
         Round {
@@ -296,10 +278,12 @@ impl Round {
 
 #[cfg(test)]
 mod tests {
-    use loggos_base::BlockPool;
+    use std::sync::Arc;
+
     use loggos_base::limits::KIB;
+    use loggos_protocol::kv::Encoded;
     use loggos_protocol::push_record;
-    use loggos_state::{BatchBuilder, Command, CommandKind, KeptRun};
+    use loggos_state::{KeptRun, Ranges};
 
     use super::*;
 
@@ -314,8 +298,7 @@ mod tests {
             through_slot: Slot(1),
             before_ms: 0,
             excess_bytes: 0,
-            generation: 0,
-            has_aborted: false,
+            aborted: None,
         }
     }
 
@@ -340,21 +323,16 @@ mod tests {
     }
 
     #[test]
-    fn log_with_aborted_records_is_left_out_if_it_was_trimmed_or_deleted_since_the_survey() {
-        let (mut machine, mut builder) =
-            (StateMachine::new(), BatchBuilder::new(BlockPool::new(0)));
-        builder.push(&Command::append(LogId(0), 2, &block_of(1).repeat(2)));
-        builder.push(&Command::new(CommandKind::Trim, LogId(0), &1_u64.to_le_bytes()));
-        machine.apply(Slot(1), builder.seal(0).value(), &mut Vec::new()).unwrap();
-        let is_collected = |log, first, has_aborted| {
-            let mut due = DueLog { has_aborted, ..due(log) };
-            due.run.first = Position(first);
-            Round::new(vec![due], TieringOptions::default(), &machine).has_log(LogId(log))
-        };
-        assert!(!is_collected(0, 0, true), "the trim may have retired a range");
-        assert!(!is_collected(7, 0, true), "the log is gone, and its ranges with it");
-        assert!(is_collected(0, 1, true));
-        assert!(is_collected(0, 0, false), "trims alone must not hold up the uploads");
+    fn aborted_record_becomes_a_gap_although_its_range_was_retired_after_the_survey() {
+        // One range, which starts at position 0 and has one record.
+        let mut encoded = Vec::new();
+        [1_u64, 0, 1].iter().for_each(|number| number.put(&mut encoded));
+        let aborted = Some(Arc::new(Ranges::decode(&encoded).unwrap()));
+        let due = vec![DueLog { aborted, ..due(0) }];
+        let mut round = Round::new(due, TieringOptions::default(), &StateMachine::new());
+        let (log, block) = (round.logs.get_mut(&LogId(0)).unwrap(), block_of(10));
+        (0..2).for_each(|_| _ = log.push(&append(log, &block)));
+        assert_eq!(log.data, [gap(1), block].concat());
     }
 
     #[test]

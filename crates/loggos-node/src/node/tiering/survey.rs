@@ -1,16 +1,18 @@
 //! Goes through all logs, a slice in each turn, and decides which records are due for the tier.
 
+use std::sync::Arc;
+
 use loggos_base::{LogId, Slot};
 use loggos_io::tier::{Lineage, TierView};
 use loggos_protocol::tier::{LocalRetention, is_catalog};
-use loggos_state::{Eviction, KeptRun, Logs, TierSplit};
+use loggos_state::{Eviction, KeptRun, Ranges, TierSplit};
 
 use super::TieringContext;
 
 pub(super) const LOGS_PER_TURN_MAX: usize = 512;
 
 /// A log with records to upload. A record is due if it exceeds the slot, age or size limit.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct DueLog {
     pub log: LogId,
     /// The log's first range of local records that are stored in slot order. A round stops at the
@@ -23,23 +25,12 @@ pub(super) struct DueLog {
     pub through_slot: Slot,
     pub before_ms: u64,
     pub excess_bytes: u64,
-    /// The log's generation of sweeps. A later sweep may have retired ranges of aborted records
-    /// that are still in the slots of `run`.
-    pub generation: u64,
-    /// Whether the log had aborted records. A later trim retires their ranges too.
-    pub has_aborted: bool,
+    /// The records that are uploaded as gaps. They are noted together with `run`, because a later
+    /// trim or sweep may retire ranges whose records are still in its slots.
+    pub aborted: Option<Arc<Ranges>>,
 }
 
 impl DueLog {
-    /// Whether `run` may hold aborted records that `logs` no longer lists. They would be uploaded
-    /// as if they had committed.
-    pub(super) fn is_outdated(&self, logs: &Logs) -> bool {
-        let was_swept = logs.transactions().erased(self.log) > self.run.first
-            && logs.cleanings().generation(self.log) != self.generation;
-        let was_trimmed = logs.get(self.log).is_none_or(|log| log.first > self.run.first);
-        was_swept || (self.has_aborted && was_trimmed)
-    }
-
     fn is_due(&self) -> bool {
         self.run.slot <= self.through_slot
             || self.first_ms < self.before_ms
@@ -131,8 +122,7 @@ impl Survey {
             through_slot: if later_slot <= horizon { Slot::MAX } else { horizon },
             before_ms: self.now_ms.saturating_sub(age_ms),
             excess_bytes: placed.local_bytes.saturating_sub(local.bytes.unwrap_or(u64::MAX)),
-            generation: logs.cleanings().generation(log),
-            has_aborted: logs.transactions().aborted(log).is_some(),
+            aborted: logs.transactions().aborted(log).cloned(),
         };
         due.is_due().then_some(due)
     }
