@@ -270,3 +270,29 @@ fn gaps_of_aborted_records_pass_through_tiers() {
         }
     }
 }
+
+#[test]
+fn copy_of_a_catalog_gets_the_records_that_were_undecided_when_it_was_made() {
+    const SHARD: &str = "loggos/kafka/groups/0";
+    secure::choose(None);
+    let source = Cluster::start(1);
+    let (logs, tier) = ([create(&source.client(), SHARD)], set_tier(&source));
+    // The tail shows that the copy is newer than everything before this append.
+    let append_and_restore = |body: &str| {
+        let tail = logs[0].append(&[body]).unwrap().first.0 + 1;
+        wait_until_stored(&tier, SHARD, [0, tail, tail]);
+        let target = Cluster::start(1);
+        messages(&command(&target, &["restore", "--from-tier", &tier]), 0);
+        listed(&target, SHARD)
+    };
+    logs[0].append(&["plain"]).unwrap();
+    let [first, doomed, last] = ["first", "doomed", "last"].map(|body| Open::with(&logs, body));
+    assert_eq!(append_and_restore("a"), "0:plain 4:a");
+
+    first.end(true);
+    doomed.end(false);
+    assert_eq!(append_and_restore("b"), "0:plain 1:first 4:a 5:b");
+
+    last.end(true);
+    assert_eq!(append_and_restore("c"), "0:plain 1:first 3:last 4:a 5:b 6:c");
+}

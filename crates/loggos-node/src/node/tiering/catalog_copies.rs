@@ -1,15 +1,17 @@
 //! The leader's copies of the gateways' catalogs: Kafka's topics and offsets, and S2's basins.
 //!
 //! Those logs stay on the disks, yet a restore from the store needs them. So the heads carry a
-//! copy, which is refreshed once per head interval by reading only the new records.
+//! copy, which is refreshed once per head interval by reading only the new records. An undecided
+//! record is copied as a gap, so the next refresh reads it again, along with those behind it.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::sync::Arc;
 
 use loggos_base::limits::MIB;
 use loggos_base::{Instant, LogId, Position, Slot};
 use loggos_io::Io;
-use loggos_io::tier::CopiedLog;
+use loggos_io::tier::{CopiedLog, RecordBlock};
 
 use super::round::Round;
 use super::scan::{Scan, ScanStep};
@@ -25,9 +27,24 @@ struct Catalog {
     next: Position,
     /// A lower bound on the slot of the next record.
     next_slot: Slot,
+    /// The log's stable position when the refresh began. No block spans it.
+    stable: Position,
+    /// A lower bound on the slot of the record at `stable`.
+    stable_slot: Slot,
 }
 
 impl Catalog {
+    /// Returns the blocks that can no longer change, the position after them, and a lower bound on
+    /// that position's slot. `applied` was the last applied slot when the refresh began.
+    fn into_decided(mut self, applied: Slot) -> (Vec<RecordBlock>, Position, Slot) {
+        if self.next > self.stable {
+            self.copy.blocks.retain(|block| block.end() <= self.stable);
+            return (self.copy.blocks, self.stable, self.stable_slot);
+        }
+        let next_slot = if self.is_complete() { applied.next() } else { self.next_slot };
+        (self.copy.blocks, self.next, next_slot)
+    }
+
     fn is_complete(&self) -> bool {
         self.next >= self.copy.positions.end
     }
@@ -37,7 +54,8 @@ impl Catalog {
         let log = self.copy.log;
         let mut run =
             at.machine.logs().runs(log).find(|run| (run.first..run.end).contains(&self.next))?;
-        (run.first, run.end) = (self.next, run.end.min(self.copy.positions.end));
+        let end = if self.next < self.stable { self.stable } else { self.copy.positions.end };
+        (run.first, run.end) = (self.next, run.end.min(end));
         run.slot = run.slot.max(self.next_slot);
         let (lowest_slot, through_slot) = (run.slot, Slot::MAX);
         Some(DueLog {
@@ -72,13 +90,15 @@ impl CatalogCopies {
             return;
         }
         let (state, mut room) = (at.machine.logs(), COPIED_BYTES_MAX);
-        let find = |log: &LogId| Some((*log, state.tier_split(*log)?, state.tail(*log)?));
+        let find = |&log: &LogId| {
+            Some((log, state.tier_split(log)?, state.stable(log)?..state.tail(log)?))
+        };
         let mut logs = Vec::from_iter(logs.iter().filter_map(find));
         logs.sort_by_key(|(_, split, _)| split.local_bytes);
         let mut old = std::mem::take(&mut self.catalogs);
         let old_slot = self.began.replace((now, at.machine.applied())).map(|(_, slot)| slot);
         self.problem = None;
-        for (log, split, tail) in logs {
+        for (log, split, Range { start: stable, end: tail }) in logs {
             if split.local_bytes > room {
                 self.problem = state.name(log).map(|name| {
                     format!("{name:?} is too large to be copied to it, and needs a local retention")
@@ -87,14 +107,13 @@ impl CatalogCopies {
             }
             room -= split.local_bytes;
             let (mut blocks, next, next_slot) = match old.remove(&log).zip(old_slot) {
-                Some((old, slot)) if old.is_complete() => (old.copy.blocks, old.next, slot.next()),
-                Some((old, _)) => (old.copy.blocks, old.next, old.next_slot),
+                Some((old, applied)) => old.into_decided(applied),
                 None => Default::default(),
             };
             blocks.retain(|block| block.end() > split.first_local);
             let copy = CopiedLog { log, positions: split.first..tail, blocks };
-            self.catalogs
-                .insert(log, Catalog { copy, next: split.first_local.max(next), next_slot });
+            let (next, stable_slot) = (split.first_local.max(next), next_slot);
+            self.catalogs.insert(log, Catalog { copy, next, next_slot, stable, stable_slot });
         }
         self.begin_scan(at);
     }
@@ -113,9 +132,15 @@ impl CatalogCopies {
             self.scan = Some(scan);
             return step;
         }
-        let (blocks, _) = scan.round.finish();
+        let (blocks, ranges) = scan.round.finish();
         if blocks.is_empty() {
             return step;
+        }
+        for range in ranges {
+            let catalog = self.catalogs.get_mut(&range.log).expect("the round has no other logs");
+            if catalog.next < catalog.stable && range.end == catalog.stable {
+                catalog.stable_slot = catalog.stable_slot.max(range.rest_from);
+            }
         }
         for block in blocks {
             let catalog = self.catalogs.get_mut(&block.log).expect("the round has no other logs");
