@@ -104,7 +104,7 @@ async fn read_group(
                 for copy in attached? {
                     copied.push(copy.log);
                     if let Ok(index) = logs.binary_search_by_key(&copy.log, |log| log.log) {
-                        copies.extend(add_copy(&mut logs[index], copy));
+                        copies.extend(add_copy(&mut logs[index], copy, &mut damage));
                     }
                 }
             }
@@ -134,14 +134,17 @@ async fn read_group(
 
 /// Updates the range of `log`, a gateway's metadata log, to include the records that were copied
 /// from the leader's disk and stored with the head. Returns their blocks, or none if they do not
-/// continue the log's tiered records.
+/// continue the log's tiered records. Adds to `damage` if the range may lack the gateway's snapshot.
 fn add_copy(
     log: &mut StoredLog,
-    CopiedLog { positions, blocks, .. }: CopiedLog,
+    CopiedLog { positions, mut blocks, .. }: CopiedLog,
+    damage: &mut Vec<String>,
 ) -> Vec<RecordBlock> {
     let copied_from = blocks.first().map_or(positions.end, |block| block.first);
-    if log.first == log.tiered_end && copied_from <= positions.start {
-        // The log has no tiered records, and the copy is complete, so use the copy's whole range.
+    // The log may have been trimmed between its description and the copy.
+    let needs_objects = log.first < log.tiered_end && positions.start <= log.tiered_end;
+    if !needs_objects && copied_from <= positions.start {
+        // No tiered record is needed, and the copy is complete, so use the copy's whole range.
         // This may move `first` back: after the copy was made, the log may have appended a snapshot
         // and trimmed the older records. The copy lacks that snapshot, so a restore still needs
         // those records.
@@ -149,7 +152,11 @@ fn add_copy(
     } else if (copied_from..positions.end).contains(&log.tiered_end) {
         log.tiered_end = positions.end;
     } else {
-        return Vec::new();
+        blocks.clear();
+    }
+    if positions.start < log.first && log.tiered_end < log.tail {
+        let name = &log.config.name;
+        damage.push(format!("the copy of the internal log {name:?} is older than its last trim"));
     }
     blocks
 }
@@ -180,4 +187,51 @@ pub fn decode_record_object(object: ObjectId, bytes: &Bytes) -> Result<Vec<Recor
 pub fn decode_intact_blocks(object: ObjectId, bytes: &Bytes) -> Vec<RecordBlock> {
     let decode = |entry: &Entry| decode_block(entry, &open_chunk(entry.at, 0, bytes)?);
     read_footer(object, bytes).unwrap_or_default().iter().flat_map(decode).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::ops::Range;
+
+    use loggos_base::{LogConfig, LogId, Position};
+    use loggos_io::tier::Arrival;
+
+    use super::*;
+
+    /// Adds a copy of `copied` to a log of 30 records that has `tiered` in the store. `first` was
+    /// the log's first position when it was copied. Returns the range, and whether it is damaged.
+    fn restored(tiered: Range<u64>, first: u64, copied: Range<u64>) -> (Range<u64>, bool) {
+        let mut log = StoredLog {
+            log: LogId(1),
+            config: LogConfig::named("s2/catalog"),
+            compaction: None,
+            fence: Default::default(),
+            first: Position(tiered.start),
+            tiered_end: Position(tiered.end),
+            tail: Position(30),
+        };
+        let records = (copied.end - copied.start) as u32;
+        let block = RecordBlock {
+            log: log.log,
+            first: Position(copied.start),
+            arrivals: vec![Arrival { records, bytes: 0, timestamp_ms: 0 }],
+            data: Bytes::new(),
+        };
+        let positions = Position(first)..Position(copied.end);
+        let (copy, mut damage) =
+            (CopiedLog { log: log.log, positions, blocks: vec![block] }, vec![]);
+        add_copy(&mut log, copy, &mut damage);
+        (log.first.0..log.tiered_end.0, !damage.is_empty())
+    }
+
+    #[test]
+    fn catalog_is_restored_with_its_snapshot_or_reported_as_damaged() {
+        assert_eq!(restored(0..10, 0, 5..20), (0..20, false), "no trim");
+        assert_eq!(restored(20..20, 0, 0..20), (0..20, false), "a whole copy from before a trim");
+        assert_eq!(restored(5..10, 25, 25..35), (25..35, false), "a whole copy from after a trim");
+        assert_eq!(restored(20..30, 0, 5..20), (20..30, false), "the snapshot is tiered");
+        assert_eq!(restored(20..20, 0, 5..20), (20..20, true), "the snapshot is on the disks");
+        assert_eq!(restored(10..10, 0, 5..20), (10..20, true), "the trim stopped inside the copy");
+        assert_eq!(restored(20..25, 0, 0..20), (20..25, true), "the snapshot is tiered in part");
+    }
 }

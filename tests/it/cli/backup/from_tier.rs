@@ -136,3 +136,33 @@ fn kafka_topics_come_back() {
     assert_eq!(client.fetch("clicks", 0), Ok((1, batch.clone().into())));
     assert_eq!([0, 1].map(|index| client.produce("clicks", index, &batch)), [Ok(1), Ok(0)]);
 }
+
+#[test]
+fn partly_tiered_catalog_comes_back_with_the_snapshot_that_replaced_its_records() {
+    const SHARD: &str = "loggos/kafka/groups/0";
+    secure::choose(None);
+    let (mut source, target) = (Cluster::start(1), Cluster::start(1));
+    // With the default grace period, a copy of the catalogs counts as recent for the whole test.
+    let tier = format!("{}/tier", source.dir.path().display());
+    source.set_quick_tier(&tier).unwrap();
+    create(&source.client(), SHARD).append(&["replaced"]).unwrap();
+    source.command(&format!("log set {SHARD} --local-retention-age 1s")).unwrap();
+    source.wait_until_all_tiered(SHARD);
+    source.command(&format!("log set {SHARD} --local-retention-age none")).unwrap();
+    // The next copy lacks the tiered record.
+    source.kill_and_restart_all();
+    let write_head = || {
+        source.client().append(&["another log's"]).unwrap();
+        source.wait_until_all_tiered("default");
+    };
+    write_head();
+
+    let shard = crate::apis::compaction::open(&source, SHARD);
+    shard.append(&["snapshot"]).unwrap();
+    shard.trim(Position(1), None).unwrap();
+    write_head();
+    source.kill_node(0);
+
+    target.command(&format!("restore --from-tier {tier}")).unwrap();
+    assert_eq!(target.command(&format!("read --log {SHARD}")).unwrap().trim(), "snapshot");
+}

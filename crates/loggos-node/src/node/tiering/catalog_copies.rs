@@ -11,7 +11,7 @@ use std::sync::Arc;
 use loggos_base::limits::MIB;
 use loggos_base::{Instant, LogId, Position, Slot};
 use loggos_io::Io;
-use loggos_io::tier::{CopiedLog, RecordBlock};
+use loggos_io::tier::{CopiedLog, RecordBlock, StoredLog};
 
 use super::round::Round;
 use super::scan::{Scan, ScanStep};
@@ -49,14 +49,28 @@ impl Catalog {
         self.next >= self.copy.positions.end
     }
 
+    /// Whether a restore can use this copy with a head that describes the log as `described`.
+    ///
+    /// A gateway trims its catalog after appending a snapshot, which an older copy lacks. That copy
+    /// must then supply all trimmed records, and cannot be combined with tiered ones.
+    fn suits(&self, described: &StoredLog) -> bool {
+        let CopiedLog { positions, blocks, .. } = &self.copy;
+        let is_whole = blocks.first().map_or(positions.end, |block| block.first) <= positions.start;
+        described.first <= positions.start || (is_whole && described.first == described.tiered_end)
+    }
+
     /// The range of local records to copy next. `None` if the next record is no longer on disk.
     fn due(&self, at: &TieringContext<'_>) -> Option<DueLog> {
         let log = self.copy.log;
         let mut run =
             at.machine.logs().runs(log).find(|run| (run.first..run.end).contains(&self.next))?;
-        let end = if self.next < self.stable { self.stable } else { self.copy.positions.end };
+        let (end, slot) = if self.next < self.stable {
+            (self.stable, self.next_slot)
+        } else {
+            (self.copy.positions.end, self.stable_slot)
+        };
         (run.first, run.end) = (self.next, run.end.min(end));
-        run.slot = run.slot.max(self.next_slot);
+        run.slot = run.slot.max(slot);
         let (lowest_slot, through_slot) = (run.slot, Slot::MAX);
         Some(DueLog {
             log,
@@ -83,14 +97,20 @@ pub(super) struct CatalogCopies {
 }
 
 impl CatalogCopies {
-    /// Begins to bring the copies of these logs up to date, unless that was done recently.
-    pub(super) fn refresh(&mut self, now: Instant, logs: &[LogId], at: &TieringContext<'_>) {
+    /// Begins to bring the copies of these logs up to date, unless recent ones will do.
+    pub(super) fn refresh(&mut self, now: Instant, logs: &[StoredLog], at: &TieringContext<'_>) {
         let is_recent = self.began.is_some_and(|(began_at, _)| now < began_at + at.head_interval());
-        if is_recent && self.is_complete() && self.catalogs.keys().eq(logs) {
+        let has_copy =
+            |log: &StoredLog| self.catalogs.get(&log.log).is_some_and(|of| of.suits(log));
+        if is_recent
+            && self.is_complete()
+            && self.catalogs.len() == logs.len()
+            && logs.iter().all(has_copy)
+        {
             return;
         }
         let (state, mut room) = (at.machine.logs(), COPIED_BYTES_MAX);
-        let find = |&log: &LogId| {
+        let find = |&StoredLog { log, .. }| {
             Some((log, state.tier_split(log)?, state.stable(log)?..state.tail(log)?))
         };
         let mut logs = Vec::from_iter(logs.iter().filter_map(find));

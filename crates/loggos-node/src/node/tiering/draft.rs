@@ -23,7 +23,7 @@ pub(super) struct Draft {
     /// The logs as they will be after the commit.
     pub logs: Vec<StoredLog>,
     undescribed: std::vec::IntoIter<LogId>,
-    catalogs: Vec<LogId>,
+    catalogs: Vec<StoredLog>,
 }
 
 impl Draft {
@@ -65,8 +65,7 @@ impl Draft {
             let Some((state, split)) = logs.get(log).zip(logs.tier_split(log)) else { continue };
             let evicted = self.evictions.binary_search_by_key(&log, |eviction| eviction.log);
             let uploaded_end = evicted.map(|index| self.evictions[index].end).unwrap_or_default();
-            self.catalogs.extend(is_catalog(&state.config.name).then_some(log));
-            self.logs.push(StoredLog {
+            let described = StoredLog {
                 log,
                 config: state.config.clone(),
                 compaction: logs.cleanings().get(log).and_then(|cleaning| cleaning.settings),
@@ -74,7 +73,9 @@ impl Draft {
                 first: split.first,
                 tiered_end: split.first_local.max(uploaded_end),
                 tail: state.tail,
-            });
+            };
+            self.catalogs.extend(is_catalog(&state.config.name).then(|| described.clone()));
+            self.logs.push(described);
         }
         if self.undescribed.len() == 0 {
             copies.refresh(io.now(), &self.catalogs, at);
