@@ -37,7 +37,8 @@ pub struct StoredGroup {
     /// The record objects, ordered so that each log's positions increase.
     pub objects: Vec<ObjectId>,
     /// The records of the gateways' catalogs (metadata logs) that were stored with the head, sorted
-    /// by log and position. They follow or overlap any records of the same logs in `objects`.
+    /// by log and position. They follow or overlap any records of the same logs in `objects`. If
+    /// they begin at the log's first position, those must be ignored: trims may have left holes.
     pub copies: Vec<RecordBlock>,
     /// The problems found while reading the group. Each is a reason why a restore may lack records.
     pub damage: Vec<String>,
@@ -111,11 +112,7 @@ async fn read_group(
         }
     }
     for log in logs.iter().filter(|log| is_catalog(&log.config.name)) {
-        if damage.is_empty()
-            && log.first == log.tiered_end
-            && log.first < log.tail
-            && !copied.contains(&log.log)
-        {
+        if damage.is_empty() && log.tiered_end < log.tail && !copied.contains(&log.log) {
             damage.push(format!("the store has no copy of the internal log {:?}", log.config.name));
         }
     }
@@ -141,20 +138,20 @@ fn add_copy(
     damage: &mut Vec<String>,
 ) -> Vec<RecordBlock> {
     let copied_from = blocks.first().map_or(positions.end, |block| block.first);
-    // The log may have been trimmed between its description and the copy.
-    let needs_objects = log.first < log.tiered_end && positions.start <= log.tiered_end;
-    if !needs_objects && copied_from <= positions.start {
-        // No tiered record is needed, and the copy is complete, so use the copy's whole range.
-        // This may move `first` back: after the copy was made, the log may have appended a snapshot
-        // and trimmed the older records. The copy lacks that snapshot, so a restore still needs
-        // those records.
+    // A gateway appends a snapshot before it trims. If the trim came after the copy, the snapshot
+    // may be anywhere up to the tail.
+    let may_lack_snapshot =
+        |log: &StoredLog| positions.start < log.first && log.tiered_end < log.tail;
+    let tier_is_newer = log.first.max(positions.end) < log.tiered_end && !may_lack_snapshot(log);
+    if copied_from <= positions.start && !tier_is_newer {
+        // The copy is whole, so use its range. This may move `first` back, to before such a trim.
         (log.first, log.tiered_end) = (positions.start, positions.end);
     } else if (copied_from..positions.end).contains(&log.tiered_end) {
         log.tiered_end = positions.end;
     } else {
         blocks.clear();
     }
-    if positions.start < log.first && log.tiered_end < log.tail {
+    if may_lack_snapshot(log) {
         let name = &log.config.name;
         damage.push(format!("the copy of the internal log {name:?} is older than its last trim"));
     }
@@ -232,6 +229,8 @@ mod tests {
         assert_eq!(restored(20..30, 0, 5..20), (20..30, false), "the snapshot is tiered");
         assert_eq!(restored(20..20, 0, 5..20), (20..20, true), "the snapshot is on the disks");
         assert_eq!(restored(10..10, 0, 5..20), (10..20, true), "the trim stopped inside the copy");
-        assert_eq!(restored(20..25, 0, 0..20), (20..25, true), "the snapshot is tiered in part");
+        assert_eq!(restored(20..25, 0, 0..20), (0..20, false), "the snapshot is tiered in part");
+        assert_eq!(restored(20..25, 0, 5..20), (20..25, true), "and the copy is not whole");
+        assert_eq!(restored(0..25, 0, 0..20), (0..25, false), "the tier is newer than the copy");
     }
 }

@@ -4,6 +4,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use super::*;
+use crate::apis::compaction::open;
 use crate::apis::kafka::client::{self as kafka, Kafka};
 use crate::harness::free_ports;
 use crate::harness::segments::flip_file;
@@ -137,32 +138,58 @@ fn kafka_topics_come_back() {
     assert_eq!([0, 1].map(|index| client.produce("clicks", index, &batch)), [Ok(1), Ok(0)]);
 }
 
-#[test]
-fn partly_tiered_catalog_comes_back_with_the_snapshot_that_replaced_its_records() {
-    const SHARD: &str = "loggos/kafka/groups/0";
+/// The log of a shard of Kafka's consumer groups, which is one of the gateways' catalogs.
+pub(super) const SHARD: &str = "loggos/kafka/groups/0";
+
+/// Starts a node whose tier has the first record of [`SHARD`], and whose copy of it is whole.
+fn with_tiered_shard() -> (Cluster, String) {
     secure::choose(None);
-    let (mut source, target) = (Cluster::start(1), Cluster::start(1));
-    // With the default grace period, a copy of the catalogs counts as recent for the whole test.
+    let source = Cluster::start(1);
+    create(&source.client(), SHARD).append(&["first"]).unwrap();
+    // With the default grace period, a copy of the catalogs counts as recent for half a minute.
     let tier = format!("{}/tier", source.dir.path().display());
     source.set_quick_tier(&tier).unwrap();
-    create(&source.client(), SHARD).append(&["replaced"]).unwrap();
+    write_head(&source);
     source.command(&format!("log set {SHARD} --local-retention-age 1s")).unwrap();
     source.wait_until_all_tiered(SHARD);
+    (source, tier)
+}
+
+fn write_head(cluster: &Cluster) {
+    cluster.client().append(&["of another log"]).unwrap();
+    cluster.wait_until_all_tiered("default");
+}
+
+/// Replaces the records of [`SHARD`] with a snapshot that stays on the disk, as a gateway does.
+/// Returns the records that a restore then finds.
+fn restore_after_snapshot(mut source: Cluster, tier: &str) -> String {
     source.command(&format!("log set {SHARD} --local-retention-age none")).unwrap();
+    let shard = open(&source, SHARD);
+    shard.trim(shard.append(&["snapshot"]).unwrap().first, None).unwrap();
+    write_head(&source);
+    source.kill_node(0);
+    let target = Cluster::start(1);
+    target.command(&format!("restore --from-tier {tier}")).unwrap();
+    target.command(&format!("read --log {SHARD}")).unwrap()
+}
+
+#[test]
+fn partial_copy_of_a_catalog_is_refreshed_after_a_trim() {
+    let (mut source, tier) = with_tiered_shard();
     // The next copy lacks the tiered record.
     source.kill_and_restart_all();
-    let write_head = || {
-        source.client().append(&["another log's"]).unwrap();
-        source.wait_until_all_tiered("default");
-    };
-    write_head();
+    write_head(&source);
+    assert_eq!(restore_after_snapshot(source, &tier), "snapshot\n");
+}
 
-    let shard = crate::apis::compaction::open(&source, SHARD);
-    shard.append(&["snapshot"]).unwrap();
-    shard.trim(Position(1), None).unwrap();
-    write_head();
-    source.kill_node(0);
-
-    target.command(&format!("restore --from-tier {tier}")).unwrap();
-    assert_eq!(target.command(&format!("read --log {SHARD}")).unwrap().trim(), "snapshot");
+#[test]
+fn whole_copy_of_a_catalog_is_restored_although_an_object_has_later_records() {
+    let (source, tier) = with_tiered_shard();
+    // Both logs are uploaded in one object, which therefore outlives the trim.
+    open(&source, SHARD).append(&["second"]).unwrap();
+    write_head(&source);
+    source.wait_until_all_tiered(SHARD);
+    let records = restore_after_snapshot(source, &tier);
+    // On a slow machine, the copy may have been refreshed.
+    assert!(["first\n", "first\nsecond\n", "snapshot\n"].contains(&records.as_str()), "{records}");
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use loggos_protocol::transaction::{Claim, Ending, TransactionChange, Transactor};
 use loggos_protocol::{ErrorCode, Request, RequestId};
 
-use super::from_tier::{set_tier, wait_until_stored};
+use super::from_tier::{SHARD, set_tier, wait_until_stored};
 use super::trims::{BULK, backup_around, while_repeating};
 use super::*;
 use crate::apis::compaction::{EAGER, open};
@@ -273,7 +273,6 @@ fn gaps_of_aborted_records_pass_through_tiers() {
 
 #[test]
 fn copy_of_a_catalog_gets_the_records_that_were_undecided_when_it_was_made() {
-    const SHARD: &str = "loggos/kafka/groups/0";
     secure::choose(None);
     let source = Cluster::start(1);
     let (logs, tier) = ([create(&source.client(), SHARD)], set_tier(&source));

@@ -3,7 +3,7 @@
 //! Guarantee: every log gets each position from its first up to the end of its tiered records,
 //! once and in order, whatever its timestamps are.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use loggos_base::limits::APPEND_RECORDS_MAX;
 use loggos_base::{GroupId, LogId};
@@ -30,6 +30,8 @@ pub(super) struct StoredRuns<'a> {
     copies: Option<&'a [RecordBlock]>,
     loaded: VecDeque<Run>,
     logs: BTreeMap<u32, OpenLog<'a>>,
+    /// The logs that are read from `copies` alone.
+    wholly_copied: BTreeSet<LogId>,
     newest_ms: u64,
 }
 
@@ -45,6 +47,10 @@ impl<'a> StoredRuns<'a> {
                 OpenLog { stored, next: stored.first.0, gap_end: 0 },
             )
         });
+        let begins_log = |block: &&RecordBlock| {
+            let found = stored.logs.binary_search_by_key(&block.log, |log| log.log);
+            found.is_ok_and(|index| block.first <= stored.logs[index].first)
+        };
         StoredRuns {
             tier,
             group,
@@ -52,6 +58,7 @@ impl<'a> StoredRuns<'a> {
             copies: Some(&stored.copies),
             loaded: VecDeque::new(),
             logs: logs.collect(),
+            wholly_copied: stored.copies.iter().filter(begins_log).map(|block| block.log).collect(),
             // Start at 1, because 0 means that a batch has no timestamp.
             newest_ms: 1,
         }
@@ -60,7 +67,9 @@ impl<'a> StoredRuns<'a> {
     fn next_stored_run(&mut self) -> Result<Option<Run>, BackupError> {
         while self.loaded.is_empty() {
             if let Some(object) = self.objects.next() {
-                self.load(&self.tier.read_blocks(self.group, *object)?);
+                let mut blocks = self.tier.read_blocks(self.group, *object)?;
+                blocks.retain(|block| !self.wholly_copied.contains(&block.log));
+                self.load(&blocks);
             } else if let Some(copies) = self.copies.take() {
                 self.load(copies);
             } else {

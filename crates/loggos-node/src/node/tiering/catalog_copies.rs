@@ -52,11 +52,11 @@ impl Catalog {
     /// Whether a restore can use this copy with a head that describes the log as `described`.
     ///
     /// A gateway trims its catalog after appending a snapshot, which an older copy lacks. That copy
-    /// must then supply all trimmed records, and cannot be combined with tiered ones.
+    /// must then be whole, because the tier no longer has the trimmed records.
     fn suits(&self, described: &StoredLog) -> bool {
         let CopiedLog { positions, blocks, .. } = &self.copy;
         let is_whole = blocks.first().map_or(positions.end, |block| block.first) <= positions.start;
-        described.first <= positions.start || (is_whole && described.first == described.tiered_end)
+        is_whole || described.first <= positions.start
     }
 
     /// The range of local records to copy next. `None` if the next record is no longer on disk.
