@@ -142,7 +142,7 @@ fn kafka_topics_come_back() {
 pub(super) const SHARD: &str = "loggos/kafka/groups/0";
 
 /// Starts a node whose tier has the first record of [`SHARD`], and whose copy of it is whole.
-fn with_tiered_shard() -> (Cluster, String) {
+pub(super) fn with_tiered_shard() -> (Cluster, String) {
     secure::choose(None);
     let source = Cluster::start(1);
     create(&source.client(), SHARD).append(&["first"]).unwrap();
@@ -155,7 +155,7 @@ fn with_tiered_shard() -> (Cluster, String) {
     (source, tier)
 }
 
-fn write_head(cluster: &Cluster) {
+pub(super) fn write_head(cluster: &Cluster) {
     cluster.client().append(&["of another log"]).unwrap();
     cluster.wait_until_all_tiered("default");
 }
@@ -168,6 +168,10 @@ fn restore_after_snapshot(mut source: Cluster, tier: &str) -> String {
     shard.trim(shard.append(&["snapshot"]).unwrap().first, None).unwrap();
     write_head(&source);
     source.kill_node(0);
+    restored_shard(tier)
+}
+
+pub(super) fn restored_shard(tier: &str) -> String {
     let target = Cluster::start(1);
     target.command(&format!("restore --from-tier {tier}")).unwrap();
     target.command(&format!("read --log {SHARD}")).unwrap()
@@ -192,4 +196,18 @@ fn whole_copy_of_a_catalog_is_restored_although_an_object_has_later_records() {
     let records = restore_after_snapshot(source, &tier);
     // On a slow machine, the copy may have been refreshed.
     assert!(["first\n", "first\nsecond\n", "snapshot\n"].contains(&records.as_str()), "{records}");
+}
+
+#[test]
+fn tiered_snapshot_is_restored_although_a_later_record_is_still_on_the_disk() {
+    let (mut source, tier) = with_tiered_shard();
+    let shard = open(&source, SHARD);
+    shard.trim(shard.append(&["snapshot"]).unwrap().first, None).unwrap();
+    source.wait_until_all_tiered(SHARD);
+    source.command(&format!("log set {SHARD} --local-retention-age none")).unwrap();
+    shard.append(&["late"]).unwrap();
+    write_head(&source);
+    source.kill_node(0);
+    let records = restored_shard(&tier);
+    assert!(records.starts_with("snapshot\n"), "{records}");
 }

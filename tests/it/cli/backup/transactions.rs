@@ -5,7 +5,9 @@ use std::collections::BTreeSet;
 use loggos_protocol::transaction::{Claim, Ending, TransactionChange, Transactor};
 use loggos_protocol::{ErrorCode, Request, RequestId};
 
-use super::from_tier::{SHARD, set_tier, wait_until_stored};
+use super::from_tier::{
+    SHARD, restored_shard, set_tier, wait_until_stored, with_tiered_shard, write_head,
+};
 use super::trims::{BULK, backup_around, while_repeating};
 use super::*;
 use crate::apis::compaction::{EAGER, open};
@@ -294,4 +296,17 @@ fn copy_of_a_catalog_gets_the_records_that_were_undecided_when_it_was_made() {
 
     last.end(true);
     assert_eq!(append_and_restore("c"), "0:plain 1:first 3:last 4:a 5:b 6:c");
+}
+
+#[test]
+fn gap_in_the_copy_of_a_catalog_does_not_hide_a_tiered_record() {
+    let (mut source, tier) = with_tiered_shard();
+    let slow = Open::with(&[open(&source, SHARD)], "slow");
+    // A new catalog causes a refresh of all copies.
+    create(&source.client(), "loggos/kafka/groups/1");
+    write_head(&source);
+    slow.end(true);
+    source.wait_until_all_tiered(SHARD);
+    source.kill_node(0);
+    assert_eq!(restored_shard(&tier), "first\nslow\n");
 }

@@ -49,14 +49,17 @@ impl Catalog {
         self.next >= self.copy.positions.end
     }
 
-    /// Whether a restore can use this copy with a head that describes the log as `described`.
-    ///
-    /// A gateway trims its catalog after appending a snapshot, which an older copy lacks. That copy
-    /// must then be whole, because the tier no longer has the trimmed records.
+    /// Whether this copy will do for a head that describes the log as `described`.
     fn suits(&self, described: &StoredLog) -> bool {
         let CopiedLog { positions, blocks, .. } = &self.copy;
-        let is_whole = blocks.first().map_or(positions.end, |block| block.first) <= positions.start;
-        is_whole || described.first <= positions.start
+        // A gateway trims its catalog after appending a snapshot, which an older copy lacks.
+        let is_trimmed = described.first > positions.start;
+        if described.first < described.tiered_end {
+            // A restore may prefer the copy to the tiered records, so it must not be older.
+            return !is_trimmed && described.tiered_end <= self.stable;
+        }
+        // The tier no longer has the trimmed records, so the copy must have them all.
+        !is_trimmed || blocks.first().map_or(positions.end, |block| block.first) <= positions.start
     }
 
     /// The range of local records to copy next. `None` if the next record is no longer on disk.
