@@ -1,8 +1,8 @@
 //! The leader's copies of the gateways' catalogs: Kafka's topics and offsets, and S2's basins.
 //!
 //! Those logs stay on the disks, yet a restore from the store needs them. So the heads carry a
-//! copy, which is refreshed once per head interval by reading only the new records. An undecided
-//! record is copied as a gap, so the next refresh reads it again, along with those behind it.
+//! copy, which is refreshed once per head interval, or sooner if it no longer suits the head. A
+//! refresh reads only the new records, and those from the first that was undecided last time.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
