@@ -131,7 +131,7 @@ async fn read_group(
 
 /// Updates the range of `log`, a gateway's metadata log, to include the records that were copied
 /// from the leader's disk and stored with the head. Returns their blocks, or none if they do not
-/// continue the log's tiered records. Adds to `damage` if the range may lack the gateway's snapshot.
+/// continue the log's tiered records. Adds to `damage` if the range may lack a snapshot.
 fn add_copy(
     log: &mut StoredLog,
     CopiedLog { positions, mut blocks, .. }: CopiedLog,
