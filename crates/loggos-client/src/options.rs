@@ -9,7 +9,7 @@ use loggos_protocol::{
 
 use crate::error::ClientError;
 use crate::network::connection::INFLIGHT_MAX;
-use crate::network::transport::{Tcp, Transport};
+use crate::network::transport::{Restoring, Tcp, Transport};
 
 /// The configuration of a client.
 #[derive(Clone, Debug)]
@@ -78,6 +78,13 @@ impl Default for ClientOptions {
 }
 
 impl ClientOptions {
+    /// The options of a restore, which is the only client that a partly restored cluster serves.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn for_restore(self) -> ClientOptions {
+        ClientOptions { transport: Arc::new(Restoring(self.transport)), ..self }
+    }
+
     pub(crate) fn validate(&self) -> Result<(), ClientError> {
         let rules = [
             (!self.operation_timeout.is_zero(), "operation_timeout must be above zero"),

@@ -99,20 +99,34 @@ impl FromStr for Compression {
 
 /// The codecs that a client can decompress. It names them in its hello, with a bit for each.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Codecs(pub(crate) u8);
+pub struct Codecs(pub(crate) u16);
 
 impl Codecs {
     /// The codecs of this build.
     pub const BUILT_IN: Codecs = Codecs(
         ((1 << Compression::ALL.len()) - 2)
-            | (cfg!(feature = "kafka") as u8) << Compression::KafkaBatch as u8,
+            | (cfg!(feature = "kafka") as u16) << Compression::KafkaBatch as u8,
     );
 
-    const HUGE_RECORDS: u8 = 0x80;
-    const IN_PROCESS: u8 = 0x40;
-    const ADDED_GROUPS: u8 = 0x20;
+    const HUGE_RECORDS: u16 = 0x80;
+    const IN_PROCESS: u16 = 0x40;
+    const ADDED_GROUPS: u16 = 0x20;
     /// This is the bit of [`Compression::None`], which earlier versions never set.
-    const UNCOMMITTED: u8 = 0x01;
+    const UNCOMMITTED: u16 = 0x01;
+    /// The upper byte is the last one of a hello, and earlier versions ignore it.
+    const RESTORING: u16 = 0x100;
+
+    /// Adds the flag that the client is a restore, which a partly restored group serves.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn restoring(self) -> Codecs {
+        Codecs(self.0 | Codecs::RESTORING)
+    }
+
+    #[doc(hidden)]
+    pub fn is_restoring(self) -> bool {
+        self.0 & Codecs::RESTORING != 0
+    }
 
     /// Adds the flag that the client also reads the records of open and aborted transactions.
     #[doc(hidden)]

@@ -350,8 +350,10 @@ pub fn encode_routed_hello(
     } else if codecs != Codecs::default() || routing.origin.is_some() {
         out.put_u16(hello.group.0);
         out.put_text(hello.token.as_ref().map_or("", Secret::expose), Secret::ENCODED_BYTES_MAX);
-        out.put_u8(codecs.0);
+        let [lower, upper] = codecs.0.to_le_bytes();
+        out.put_u8(lower);
         routing.origin.iter().for_each(|origin| origin.write(out));
+        out.extend((upper != 0).then_some(upper));
     } else if hello.group != GroupId(0) || hello.token.is_some() {
         out.put_u16(hello.group.0);
         hello
@@ -427,9 +429,13 @@ pub fn decode_routed_hello<B: PayloadBuffer>(
     };
     let is_known_client = role == HelloRole::Client && protocol_version == PROTOCOL_VERSION;
     let token = Secret::read(&mut fields).ok().filter(|_| is_known_client);
-    let codecs = Codecs(fields.u8().ok().filter(|_| is_known_client).unwrap_or(0));
+    let lower = fields.u8().unwrap_or(0);
     let to = Some(to).filter(|to| is_known_client && *to != NodeId(0));
-    let origin = to.and_then(|_| Origin::read(&mut fields).ok());
+    let mut after_origin = fields.clone();
+    let origin = to.and_then(|_| Origin::read(&mut after_origin).ok());
+    let mut rest = if origin.is_some() { after_origin } else { fields };
+    let upper = rest.u8().ok().filter(|_| rest.end().is_ok()).unwrap_or(0);
+    let codecs = Codecs(if is_known_client { u16::from_le_bytes([lower, upper]) } else { 0 });
     Ok((Hello { protocol_version, cluster, role, group, token }, codecs, Routing { to, origin }))
 }
 

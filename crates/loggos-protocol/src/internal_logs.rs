@@ -21,8 +21,11 @@ pub const KAFKA_GROUPS_PREFIX: &str = "loggos/kafka/groups/";
 
 /// The logs whose fences hold Kafka's leader epochs, in their upper 32 bits.
 pub const KAFKA_LEADERS_PREFIX: &str = "loggos/kafka/leaders/";
-/// The empty log that exists while a restore is unfinished.
+/// The log that exists while a restore is unfinished.
 pub const RESTORE_MARKER: &str = "loggos/restore-in-progress";
+/// While a group has a log with this prefix, it serves only the restore that has created it. In
+/// every version, each group keeps such names for itself, unlisted and closed to ordinary clients.
+pub const RESTORE_GATE_PREFIX: &str = "loggos/audit/restoring-";
 /// The header on each part of a replicated state machine's snapshot. Its value is
 /// `COVERED EFFECTS PARTS`. All parts but the first also append the first part's position.
 pub const SNAPSHOT_HEADER: &str = "loggos-snapshot";
@@ -31,6 +34,12 @@ pub const SNAPSHOT_HEADER: &str = "loggos-snapshot";
 /// name may also be in use in another group.
 pub fn is_per_group(name: &str) -> bool {
     name.starts_with(crate::Token::AUDIT_PREFIX) || name.starts_with(KAFKA_LEADERS_PREFIX)
+}
+
+/// Whether the log has the addresses or leader epochs of a cluster's Kafka brokers. A restore leaves
+/// these out, because the new cluster's gateways keep their own.
+pub fn describes_brokers(name: &str) -> bool {
+    name.starts_with(KAFKA_BROKERS_PREFIX) || name.starts_with(KAFKA_LEADERS_PREFIX)
 }
 
 /// Whether a transaction may append to the log. The S2 API has no gaps, and among the internal logs

@@ -35,6 +35,8 @@ mod compressed_block;
 mod compression;
 mod conditions;
 mod configuration;
+#[doc(hidden)]
+pub mod cut;
 mod decoder;
 mod envelope;
 mod error;

@@ -14,6 +14,7 @@ use std::ops::Range;
 
 use serde::{Deserialize, Serialize};
 
+use crate::cut::{CutReply, CutRequest};
 use crate::ids::{GroupId, LogId, Position};
 use crate::kv::{Encoded, Reader, encode_enums, encode_structs};
 use crate::producer::ProducerBatch;
@@ -269,6 +270,7 @@ pub enum TransactionRequest {
     Outcomes(LogId, u64),
     /// This page of a backup's listing. Page 0 begins a new listing, which ends any other.
     Listing(u64),
+    Cut(CutRequest),
 }
 
 impl TransactionRequest {
@@ -295,6 +297,7 @@ pub enum TransactionReply {
     Producers(Vec<ProducerReport>),
     Outcomes(Outcomes),
     Listing(ListingPage),
+    Cut(CutReply),
 }
 
 /// The user of an id after a change, and the number of its latest transaction.
@@ -386,7 +389,7 @@ encode_enums! {
     TransactionMessage { 0 Begin(of), 1 End(producer, number, commits), 2 Ask(of) }
     TransactionRequest {
         0 Change(change), 1 Describe(id), 2 List(after), 3 ListOpen(producer), 4 Producers(log),
-        5 Outcomes(log, from), 6 Listing(page)
+        5 Outcomes(log, from), 6 Listing(page), 7 Cut(asked)
     }
     Stage { 0 Unused, 1 Open, 2 Committed, 3 Aborted }
 }

@@ -68,4 +68,4 @@ pub use state::StateMachine;
 pub use tier::Tier;
 pub use tier_change::{Eviction, TierChange, TierCommit};
 pub use tokens::{SecretHash, StoredToken, TokenOutcome, Tokens, TokensVersion};
-pub use transactions::{Coordinator, Participant, Ranges, TransactionLimits};
+pub use transactions::{Coordinator, Journal, Participant, Ranges, TransactionLimits};

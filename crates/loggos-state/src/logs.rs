@@ -17,6 +17,7 @@ use loggos_base::{
     AppendConditions, DEFAULT_LOG_NAME, FenceToken, IdMap, LogConfig, LogId, LogMap, Position,
     Retention, Slot, SlotLayout, Span,
 };
+use loggos_protocol::internal_logs::RESTORE_GATE_PREFIX;
 use loggos_protocol::is_huge_record;
 use loggos_protocol::kv::Encoded;
 
@@ -142,6 +143,8 @@ pub struct Logs {
     by_name: BTreeMap<String, LogId>,
     /// The logs that have a retention limit.
     limited: BTreeSet<LogId>,
+    /// The log whose existence closes the group to all clients but a restore.
+    restore_gate: Option<LogId>,
     /// The number of the last log created.
     last: LogId,
     count_max: usize,
@@ -160,6 +163,7 @@ impl Default for Logs {
             kept: KeptRecords::default(),
             cleanings: Cleanings::default(),
             participant: Participant::default(),
+            restore_gate: None,
             last: LogId(0),
             count_max: LOGS_MAX,
             spans: Vec::new(),
@@ -173,6 +177,9 @@ impl Logs {
     fn insert(&mut self, log: LogId, config: LogConfig) {
         self.by_name.insert(config.name.clone(), log);
         self.kept.insert(log);
+        if config.name.starts_with(RESTORE_GATE_PREFIX) {
+            self.restore_gate = Some(log);
+        }
         if !config.retention.is_unlimited() {
             self.limited.insert(log);
         }
@@ -180,6 +187,12 @@ impl Logs {
         let has_rules = settings.has_rules();
         self.tails.get_or_insert(log, LogTail { has_rules, ..LogTail::default() });
         self.settings.insert(log, settings);
+    }
+
+    /// Whether a restore has begun to write to the group, and has not finished.
+    #[inline]
+    pub fn is_being_restored(&self) -> bool {
+        self.restore_gate.is_some()
     }
 
     /// Sets the limit on logs. It must be the same on every replica, and set before anything is
@@ -282,6 +295,7 @@ impl Logs {
         let Some(deleted) = self.settings.remove(&log) else { return false };
         self.by_name.remove(&deleted.config.name);
         self.limited.remove(&log);
+        self.restore_gate.take_if(|gate| *gate == log);
         self.tails.remove(log);
         self.kept.remove(log);
         self.cleanings.remove(log);
@@ -537,6 +551,7 @@ impl Logs {
     pub(super) fn decode(from: &mut Decoder<'_>, applied: Slot) -> Result<Logs, DecodeError> {
         let wrong = |what| Err(DecodeError::Wrong(what));
         let mut logs = Logs {
+            restore_gate: None,
             settings: IdMap::default(),
             limited: BTreeSet::new(),
             tails: LogMap::default(),

@@ -14,7 +14,7 @@ mod tests;
 mod transactions;
 
 use loggos_base::limits::LOG_NAME_BYTES_MAX;
-use loggos_base::{ClusterId, GroupId, LogConfig, LogId, TokenId};
+use loggos_base::{ClusterId, GroupId, LogConfig, LogId, Slot, TokenId};
 use loggos_protocol::kv::{Encoded, Reader};
 use loggos_protocol::mail::{MailChange, MailCommand, Message, Postmark, recovered_name};
 use loggos_protocol::token_records::{TokenEdit, TokenRecord};
@@ -37,6 +37,7 @@ pub(super) struct Tables<'a> {
     pub logs: &'a mut Logs,
     pub tokens: &'a mut Tokens,
     pub feature_level: u16,
+    pub slot: Slot,
     pub now_ms: u64,
     pub time_ms: u64,
     /// The command's access token.

@@ -34,7 +34,7 @@ use super::snapshot::{DecodeError, Decoder, Encoder, Parts};
 use super::tier::Tier;
 use super::tier_change::TierChange;
 use super::tokens::{TokenOutcome, Tokens};
-use super::transactions::Coordinator;
+use super::transactions::{Coordinator, Journal};
 
 /// The state machine of one group.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -367,6 +367,7 @@ impl StateMachine {
                 let wrong = DecodeError::Wrong("its transactions are cut off, or out of order");
                 mail.coordinator = Some(from.take_with(Coordinator::decode).ok_or(wrong)?);
                 from.take_with(|from| logs.decode_transactions(from)).ok_or(wrong)?;
+                logs.participant.set_journal(Journal::beginning_after(applied, timestamp_ms));
             }
         }
         from.end()?;
@@ -647,11 +648,20 @@ impl StateMachine {
     fn change_mail(&mut self, command: MailCommand, token: TokenId) -> CommandOutcome {
         let (feature_level, now_ms) = (self.feature_level(), self.timestamp_ms);
         let (time_ms, transaction_limits) = (self.time_ms, self.sessions.limits().transactions);
-        let StateMachine { mail, logs, tokens, .. } = self;
+        let StateMachine { mail, logs, tokens, applied: slot, .. } = self;
         let mail = mail.get_or_insert_with(|| Box::new(Mail::new(command.postmark)));
         mail.apply(
             command,
-            &mut Tables { logs, tokens, feature_level, now_ms, time_ms, token, transaction_limits },
+            &mut Tables {
+                logs,
+                tokens,
+                feature_level,
+                slot: *slot,
+                now_ms,
+                time_ms,
+                token,
+                transaction_limits,
+            },
         )
     }
 

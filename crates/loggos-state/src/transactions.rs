@@ -13,6 +13,7 @@
 //! Clients choose the ids, so the tables are trees. Checkpoints encode clones of them.
 
 mod coordinator;
+mod journal;
 mod participant;
 mod ranges;
 mod row;
@@ -25,6 +26,7 @@ use loggos_protocol::kv::{Encoded, Reader};
 use super::kv::pop_first;
 pub use coordinator::Coordinator;
 pub(crate) use coordinator::{Context, Rejection};
+pub use journal::Journal;
 pub use participant::Participant;
 pub use ranges::Ranges;
 

@@ -55,6 +55,7 @@ pub(crate) async fn connect<T>(
     let is_in_process = matches!(stream.reader, Reader::Pipe(_)) && route.relayed_to().is_none();
     let codecs = if is_in_process { Codecs::BUILT_IN.in_process() } else { Codecs::BUILT_IN };
     let codecs = if destination.reads_uncommitted { codecs.with_uncommitted() } else { codecs };
+    let codecs = if transport.is_restoring() { codecs.restoring() } else { codecs };
     let mut connection = ClientConnection::with_codecs(
         *cluster,
         *group,

@@ -146,6 +146,12 @@ pub trait Transport: Debug + Send + Sync {
         None
     }
 
+    /// Whether the client is a restore, which a partly restored cluster serves.
+    #[doc(hidden)]
+    fn is_restoring(&self) -> bool {
+        false
+    }
+
     /// Draws the number that identifies a new client's sessions and key changes. Only a simulated
     /// network should replace the random default. Two clients with the same number, even one after
     /// the other, would have their writes mistaken for each other's retries.
@@ -214,6 +220,28 @@ impl Transport for Tcp {
             let (reader, writer) = connect_tcp(target).await?.into_split();
             Ok(Connection { reader: Box::new(reader), writer: Box::new(writer) })
         })
+    }
+}
+
+/// The transport of a restore.
+#[derive(Debug)]
+pub(crate) struct Restoring(pub Arc<dyn Transport>);
+
+impl Transport for Restoring {
+    fn dial(&self, target: String) -> Dialing {
+        self.0.dial(target)
+    }
+
+    fn dial_group(&self, target: String, group: GroupId) -> Dialing {
+        self.0.dial_group(target, group)
+    }
+
+    fn is_restoring(&self) -> bool {
+        true
+    }
+
+    fn draw_client_nonce(&self) -> u128 {
+        self.0.draw_client_nonce()
     }
 }
 

@@ -10,6 +10,7 @@ use loggos_base::limits::{RESTORE_AHEAD_MS_MAX, RESTORE_VALUES_MAX};
 use loggos_base::{GroupId, LogConfig, LogId, SessionId, TokenId};
 use loggos_io::ConnId;
 use loggos_protocol::RECORD_BYTES_MAX;
+use loggos_protocol::internal_logs::RESTORE_GATE_PREFIX;
 use loggos_protocol::sparse::is_gap;
 use loggos_protocol::token_records::TokenRecord;
 use loggos_protocol::transaction::{ListingPage, is_aborted_gap};
@@ -163,7 +164,9 @@ impl RestoreLimits {
             CommandKind::CreateLog => LogConfig::decode(command.block).is_some_and(|log| {
                 log.validate().is_ok()
                     && (self.has_batches || log.record_bytes_max as usize <= RECORD_BYTES_MAX)
-                    && GroupId::of_log_name(&log.name, self.group_count) == self.group
+                    && (GroupId::of_log_name(&log.name, self.group_count) == self.group
+                        || log.name
+                            == self.group.own_log_name(RESTORE_GATE_PREFIX, self.group_count))
             }),
             CommandKind::StartAt if command.block.is_empty() => {
                 self.feature_level >= self.backdating_feature_level

@@ -5,6 +5,7 @@
 //! Client input is decoded in [`input`], and requests are served in [`requests`].
 
 mod compaction;
+mod cuts;
 mod input;
 mod log_names;
 mod mail;
@@ -25,6 +26,7 @@ use super::accounts::Principal;
 use super::authorizer::Authorizer;
 use super::backups::Listing;
 use super::clients::Clients;
+use super::cuts::Cuts;
 use super::keys::{KeyService, Replica};
 use super::log_numbers::LogNumbers;
 use super::read_index::ReadIndexWaits;
@@ -59,6 +61,7 @@ pub struct Server {
     read_cache_bytes: usize,
     read_index: ReadIndexWaits,
     listing: Listing,
+    cuts: Cuts,
     mailroom: Box<mail::Mailroom>,
     shutdown: Shutdown,
     limits: ServerLimits,
@@ -68,7 +71,7 @@ pub struct Server {
     /// The clients whose input is paused, served round-robin by principal (token or address).
     backpressured: FairQueue<Principal, ConnId>,
     /// Some held-back clients are waiting for room in the node, so new input must not overtake
-    /// them.
+    /// them. Also set while a backup holds back all input.
     is_contended: bool,
     /// The bytes of small requests that have overtaken the held-back clients since one of those was
     /// last served.
@@ -77,7 +80,7 @@ pub struct Server {
     migrating: Vec<ConnId>,
     /// Set if a request gave the node work after [`Node::end_turn`], so the loop must not sleep.
     needs_turn: bool,
-    /// Whether a handshake, a relay or the mail may have a deadline.
+    /// Whether a handshake, a relay, a cut or the mail may have a deadline.
     has_deadlines: bool,
     started: Instant,
     resources: Resources,
@@ -135,6 +138,7 @@ impl Server {
             read_cache_bytes: 0,
             read_index: ReadIndexWaits::default(),
             listing: Listing::default(),
+            cuts: Cuts::default(),
             mailroom: Box::default(),
             shutdown: Shutdown::default(),
             limits: ServerLimits::default(),
@@ -259,6 +263,7 @@ impl Server {
             self.reads.next_deadline(),
             self.keys.next_deadline(),
             self.clients.next_deadline(),
+            self.cuts.next_deadline(),
             self.shutdown.deadline(),
         ];
         let deadline = Instant::earliest(deadlines);
@@ -388,6 +393,7 @@ impl Server {
     fn drop_reads(&mut self, conn: ConnId) {
         self.reads.drop_conn(conn);
         self.keys.drop_conn(conn);
+        self.cuts.drop_conn(conn);
     }
 
     /// Borrows the read service together with the parts that it needs.
@@ -421,7 +427,12 @@ impl Server {
         self.clients.expire_handshakes(io);
         // Keepalives wake a replica often enough for these timeouts.
         self.relays.expire_attempts(io);
-        self.has_deadlines = self.clients.next_deadline().or(self.relays.next_deadline()).is_some();
+        if self.cuts.expire(io.now()) {
+            self.end_hold(io.now());
+        }
+        let deadlines =
+            [self.clients.next_deadline(), self.relays.next_deadline(), self.cuts.next_deadline()];
+        self.has_deadlines = deadlines.iter().any(Option::is_some);
     }
 
     /// Ends the turn: migrates connections, decodes input that was held back, and starts every

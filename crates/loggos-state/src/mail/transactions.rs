@@ -71,6 +71,9 @@ impl Mail {
         match message {
             TransactionMessage::Begin(transaction) => at.logs.participant.begin(from, transaction),
             TransactionMessage::End(producer, number, commits) => {
+                if commits {
+                    at.logs.participant.note_commit(from, (producer, number), (at.slot, at.now_ms));
+                }
                 at.logs.end_transaction(from, (producer, number), commits);
             }
             TransactionMessage::Ask(transaction) => {
@@ -81,7 +84,7 @@ impl Mail {
     }
 
     /// The outcomes that are still in the outboxes. Repeating them in a new era is harmless.
-    pub(super) fn undelivered_outcomes(&self) -> Vec<(GroupId, TransactionMessage)> {
+    pub fn undelivered_outcomes(&self) -> Vec<(GroupId, TransactionMessage)> {
         let outcomes = self.outboxes.queued().filter_map(|(to, message)| match message {
             Message::Transaction(end @ TransactionMessage::End(..)) => Some((to, end.clone())),
             _ => None,

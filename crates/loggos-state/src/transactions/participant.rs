@@ -9,13 +9,14 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use imbl::OrdMap;
-use loggos_base::{GroupId, LogId, Position};
+use loggos_base::{GroupId, LogId, Position, Slot};
 use loggos_protocol::ProducerRejection;
+use loggos_protocol::cut::Written;
 use loggos_protocol::kv::{Encoded, Reader};
 use loggos_protocol::transaction::{Enlistment, ID_BYTES_MAX, Outcomes, Transactor};
 
 use super::ranges::Ranges;
-use super::{Derived, TableEncoding, TransactionLimits, take_table};
+use super::{Derived, Journal, TableEncoding, TransactionLimits, take_table};
 
 /// The most ranges of each kind in one [`Outcomes`].
 const REPORTED_RANGES_MAX: usize = 8192;
@@ -33,6 +34,22 @@ impl Enlisted {
     /// Each log with the position of the transaction's first record in it.
     pub fn firsts(&self) -> impl Iterator<Item = (LogId, Position)> {
         self.written.iter().filter_map(|(log, ranges)| Some((*log, ranges.first()?)))
+    }
+
+    /// The transaction's records, as if it ended at `ended_ms`.
+    pub fn records(&self, ended_ms: u64) -> impl Iterator<Item = Written> {
+        let (home, Enlistment { number, began_ms, .. }) = (self.home.0, &self.transaction);
+        self.written.iter().flat_map(move |(log, ranges)| {
+            ranges.from(Position(0)).iter().map(move |range| Written {
+                home,
+                number: *number,
+                began_ms: *began_ms,
+                ended_ms,
+                log: log.0,
+                first: range.start.0,
+                end: range.end.0,
+            })
+        })
     }
 }
 
@@ -54,6 +71,7 @@ struct Indexes {
     total: usize,
     /// The logs in which the current slot has ended a transaction.
     settled: Vec<LogId>,
+    journal: Journal,
 }
 
 impl Indexes {
@@ -101,6 +119,14 @@ impl Participant {
 
     pub fn open(&self) -> impl Iterator<Item = &Enlisted> {
         self.open.values()
+    }
+
+    pub fn journal(&self) -> &Journal {
+        &self.indexes.0.journal
+    }
+
+    pub(crate) fn set_journal(&mut self, journal: Journal) {
+        self.indexes.0.journal = journal;
     }
 
     /// Whether this producer's open transaction has appended anything.
@@ -213,6 +239,20 @@ impl Participant {
         let producer = transaction.transactor.producer;
         self.finish(producer, false);
         self.open.insert(producer, Enlisted { home, transaction, written: BTreeMap::new() });
+    }
+
+    /// Adds a transaction that is about to commit to the journal.
+    pub(crate) fn note_commit(
+        &mut self,
+        home: GroupId,
+        (producer, number): (u64, u64),
+        (slot, timestamp_ms): (Slot, u64),
+    ) {
+        let open = self.open.get(&producer);
+        let open = open.filter(|open| (open.home, open.transaction.number) == (home, number));
+        for written in open.into_iter().flat_map(|open| open.records(timestamp_ms)) {
+            self.indexes.0.journal.push(slot, written);
+        }
     }
 
     pub(crate) fn end(&mut self, home: GroupId, (producer, number): (u64, u64), commits: bool) {

@@ -5,6 +5,8 @@
 //! Each accepted request gets exactly one [`Reply`]. A rejected request is guaranteed to have no
 //! effect.
 
+use std::time::Duration;
+
 use loggos_base::{Ballot, Batch, Instant, LogId, NodeId, Position, Slot, Span};
 use loggos_io::Io;
 use loggos_log::{Log, LogError};
@@ -221,6 +223,12 @@ impl Node {
             self.proposer.compaction.abandon(slot);
         }
         Ok(is_lost || slot < self.machine().first_needed_slot())
+    }
+
+    /// Begins no cleaning of a compacted log for this long, unless it is urgent.
+    pub(crate) fn postpone_cleaning(&mut self, time: Duration) {
+        let until_ms = self.proposer.log_time_ms() + time.as_millis() as u64;
+        self.proposer.compaction.postponed_until_ms = until_ms;
     }
 
     /// Works out which kept records this replica lacks. Blocks, and reads every index footer.

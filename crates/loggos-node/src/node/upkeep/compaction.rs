@@ -135,6 +135,8 @@ pub(crate) struct Compaction {
     disk: FullDisk,
     /// The time for the cleaner's next step. It is set only if a log is compacted by key.
     pub(crate) clocks: Clocks,
+    /// Until this log time, a backup that cleanings have overtaken wants no new ones.
+    pub(crate) postponed_until_ms: u64,
     credit: Credit,
     /// The current pass, or the last one, has dealt with the logs that begin below this slot.
     scanned: Slot,
@@ -182,6 +184,7 @@ impl Compaction {
             cleaner: Cleaner::new(options),
             disk: FullDisk::new(options),
             clocks: Clocks::default(),
+            postponed_until_ms: 0,
             credit: Credit::default(),
             scanned: Slot::NONE,
             resume_at: Instant::default(),
@@ -425,7 +428,9 @@ impl Compaction {
         // Without room, a survey starts no job. It only tells `status` that a log is waiting.
         let may_survey = !self.cleaner.has_job() && !backfill.may_need_older_copies();
         if may_survey && (may_begin || !self.disk.has_cleaning_room()) {
-            self.cleaner.survey(logs, self.clocks, &self.disk);
+            let is_postponed =
+                self.clocks.log_ms < self.postponed_until_ms && !log.is_space_short();
+            self.cleaner.survey(logs, self.clocks, &self.disk, is_postponed);
         }
         if self.cleaner.has_job() {
             self.pass = None;

@@ -51,6 +51,7 @@ impl Server {
     fn has_room(&self) -> bool {
         self.node.gate().has_append_room()
             && self.node.gate().admitted_bytes() < self.node.gate().admitted_bytes_max()
+            && self.cuts.holder().is_none()
     }
 
     /// Called when bytes have arrived on a connection that is not a peer's.
@@ -85,14 +86,22 @@ impl Server {
 
     /// Lets small input overtake the waiting clients. Handshakes always pass, because the node may
     /// need that very peer's votes to make room.
+    ///
+    /// During a backup's hold, only its own input passes. That ends the hold, whatever it is.
     fn decode_out_of_turn<'b, I: Io>(
         &mut self,
         io: &mut I,
         conn: ConnId,
         bytes: &'b [u8],
     ) -> &'b [u8] {
-        let may_pass =
-            bytes.len() <= SMALL_INPUT_BYTES_MAX && self.overtaking_bytes < QUANTUM_BYTES;
+        let may_pass = bytes.len() <= SMALL_INPUT_BYTES_MAX
+            && match self.cuts.holder() {
+                Some(holder) => holder == conn,
+                None => self.overtaking_bytes < QUANTUM_BYTES,
+            };
+        if self.cuts.holder() == Some(conn) {
+            self.end_hold(io.now());
+        }
         let before = self.node.gate().admitted_bytes();
         let rest = self.decode(io, conn, bytes, if may_pass { usize::MAX } else { 0 });
         self.overtaking_bytes += self.node.gate().admitted_bytes().saturating_sub(before);
@@ -151,7 +160,7 @@ impl Server {
                 self.hold_back(conn);
             }
         }
-        self.is_contended = !self.backpressured.is_empty();
+        self.is_contended = !self.backpressured.is_empty() || self.cuts.holder().is_some();
         if self.node.gate().is_paused_by_tier() {
             self.node.load().set_paused_connections(self.backpressured.iter().count());
         }

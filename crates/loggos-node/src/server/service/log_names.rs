@@ -260,7 +260,7 @@ impl Server {
     }
 
     /// The applied slot, and the logs that this group holds at that slot.
-    fn logs_for_backup(&self, token: Option<&Token>) -> (u64, Vec<LogStatus>) {
+    pub(super) fn logs_for_backup(&self, token: Option<&Token>) -> (u64, Vec<LogStatus>) {
         let slot = self.node.watermarks().applied.0;
         let status = |(log, state)| LogStatus { slot: Some(slot), ..self.log_status(log, state) };
         (slot, self.held_logs(token, "").map(status).collect())

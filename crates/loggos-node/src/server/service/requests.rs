@@ -9,6 +9,7 @@ use loggos_base::{
 };
 use loggos_io::{ConnId, Io};
 use loggos_protocol::compaction::CompactionRequest;
+use loggos_protocol::cut::split_query;
 use loggos_protocol::mail::MailRequest;
 use loggos_protocol::placement::PlacementRequest;
 use loggos_protocol::tier::TierRequest;
@@ -32,6 +33,7 @@ use crate::server::keys::{check_change, check_query, respond};
 use crate::server::log_numbers::NO_LOG;
 use crate::server::read_index::AwaitingReadIndex;
 use crate::server::record_read::RecordRead;
+use crate::server::restore_gate::{passes_gate, unfinished_restore};
 use crate::server::side_effects::{HeldRequest, check_side_effects};
 use crate::wire::client::decode_request;
 use crate::wire::status::{ActivityStatus, MemberRole, ResourceStatus, SecurityStatus};
@@ -60,7 +62,9 @@ impl Server {
             && principal.token() == TokenId::NONE
         {
             let append = Command { conditions, ..Command::append(log, records, block) };
-            if let Err(error) = self.check(&request).and_then(|()| self.append(caller, append)) {
+            if let Err(error) =
+                self.check(caller, &request).and_then(|()| self.append(caller, append))
+            {
                 self.clients.fail(conn, id, error);
             }
             return Ok(());
@@ -81,7 +85,7 @@ impl Server {
             self.node.request_upkeep();
         }
         let id = request.id();
-        let checked = self.check(&request);
+        let checked = self.check(caller, &request);
         if checked.is_ok()
             && self.check_side_effects(principal, &request).is_err()
             && let Some(held) = HeldRequest::of(&request)
@@ -154,6 +158,11 @@ impl Server {
             }
             Request::Access { asked, .. } => {
                 self.on_access(io, caller, AccessRequest::decode(asked)?)
+            }
+            Request::QueryKeys { query, .. } if let Some((cut, query)) = split_query(query) => {
+                if let Err(error) = self.query_cut(caller, cut, query) {
+                    self.clients.fail(conn, id, error);
+                }
             }
             Request::QueryKeys { request, level, query } => {
                 let token = self.authorizer.token_of(&self.node, principal);
@@ -230,7 +239,7 @@ impl Server {
 
     /// The checks that apply to every request.
     #[inline(always)]
-    fn check(&self, request: &Request<'_>) -> Result<(), RequestError> {
+    fn check(&self, caller: Caller, request: &Request<'_>) -> Result<(), RequestError> {
         if self.node.identity().is_blank()
             && !matches!(request, Request::Status { .. } | Request::Init { .. })
         {
@@ -249,7 +258,25 @@ impl Server {
         if !matches!(request, Request::Append { .. }) {
             self.numbers.check(request)?;
         }
+        if self.node.machine().logs().is_being_restored() {
+            return self.check_during_restore(caller, request);
+        }
         Ok(())
+    }
+
+    #[cold]
+    fn check_during_restore(
+        &self,
+        caller: Caller,
+        request: &Request<'_>,
+    ) -> Result<(), RequestError> {
+        let token = self.authorizer.token_of(&self.node, caller.principal)?;
+        let is_restore = self.clients.codecs(caller.handle.conn).is_restoring()
+            && token.is_none_or(|token| token.has(Action::Admin));
+        if is_restore || passes_gate(self.node.machine().logs(), request) {
+            return Ok(());
+        }
+        Err(unfinished_restore())
     }
 
     fn check_side_effects(

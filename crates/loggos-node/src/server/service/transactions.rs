@@ -64,8 +64,12 @@ impl Server {
         let asked = TransactionRequest::decode(encoded).ok_or_else(|| {
             RequestError::new(ErrorCode::Unsupported, "this node does not support that request")
         })?;
-        if let TransactionRequest::Change(change) = asked {
-            return self.propose_transaction_change(caller, change);
+        match asked {
+            TransactionRequest::Change(change) => {
+                return self.propose_transaction_change(caller, change);
+            }
+            TransactionRequest::Cut(asked) => return self.on_cut_request(io, caller, asked),
+            _ => {}
         }
         let (conn, request) = (caller.handle.conn, RequestId(caller.handle.request));
         let waiting = AwaitingReadIndex::Transactions { conn, request, asked: Box::new(asked) };
@@ -176,6 +180,9 @@ impl Server {
                 TransactionReply::Outcomes(logs.transactions().outcomes(log, positions))
             }
             TransactionRequest::Listing(page) => return self.list_with_undecided(caller, page),
+            TransactionRequest::Cut(asked) => {
+                TransactionReply::Cut(self.confirm_cut(caller.now, asked)?)
+            }
             TransactionRequest::Change(_) => unreachable!("a change is proposed instead"),
         };
         self.respond_transactions(caller.handle, reply);

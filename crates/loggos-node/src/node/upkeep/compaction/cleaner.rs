@@ -160,8 +160,15 @@ impl Cleaner {
         self.job.iter_mut().for_each(|job| job.failures = FAILURES_MAX);
     }
 
-    /// Examines the next logs, and starts a job for those that are due.
-    pub(super) fn survey(&mut self, logs: &Logs, clocks: Clocks, disk: &FullDisk) {
+    /// Examines the next logs, and starts a job for those that are due. If cleaning `is_postponed`,
+    /// it takes only logs that would otherwise lose keys to a size limit, or refuse transactions.
+    pub(super) fn survey(
+        &mut self,
+        logs: &Logs,
+        clocks: Clocks,
+        disk: &FullDisk,
+        is_postponed: bool,
+    ) {
         if self.surveys_to_skip > 0 {
             self.surveys_to_skip -= 1;
             return;
@@ -180,6 +187,12 @@ impl Cleaner {
                 &mut self.seen,
                 disk.refuses_appends,
             );
+            let cannot_wait = || {
+                disk.refuses_appends
+                    || logs.needs_erasing(log)
+                    || logs.get(log).is_some_and(|log| log.config.retention.bytes.is_some())
+            };
+            let due = due.filter(|_| !is_postponed || cannot_wait());
             if count == LOGS_MAX
                 || (self.takes_turns && !mapping.logs.is_empty())
                 || due.is_some_and(|due| !mapping.add(logs, log, due, self.keys_max))
