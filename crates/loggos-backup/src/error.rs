@@ -61,10 +61,20 @@ pub enum BackupError {
     )]
     Overtaken { log: String, attempts: u32 },
     #[error(
-        "no point was written: in each of {attempts} attempts, the key space {space:?} was \
-         compacted while it was read; keep more history with `loggos kv space --history-revisions`"
+        "no point was written: in each of {attempts} attempts, a connection broke or a key space \
+         dropped its history while the keys were read; raise --attempts"
     )]
-    Compacted { space: String, attempts: u32 },
+    KeysOvertaken { attempts: u32 },
+    #[error(
+        "no point was written, because the groups and key spaces cannot be saved as of one moment: \
+         {0}. Add --allow-skew to save them one after another, so that the point may have a write \
+         without an earlier one"
+    )]
+    NoCut(String),
+    #[error("no point was written, because it would lack {0}. Add --allow-partial to accept that")]
+    Partial(String),
+    #[error("no point was written, because a restore to this cluster is unfinished")]
+    Restoring,
     #[error("the key space {0:?} differs from the backup: has another client written to it?")]
     KeysDiffer(String),
     #[error("the cluster has another access token named {0:?}: revoke it, or add --without-tokens")]

@@ -3,13 +3,14 @@
 //! An object holds keys back to back, in the protocol's encoding. A point lists all objects of a
 //! key space. It reuses the previous point's objects if the revision and the keys are unchanged.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use loggos_base::GroupId;
+use loggos_client::copy::{CopiedSpace, LogCopier};
 use loggos_client::kv::{
-    DEFAULT_SPACE, ImportError, KeyRange, KeySpace, KeyValue, KvError, LeaseId, Range, Rejection,
-    Revision, Settings,
+    DEFAULT_SPACE, ImportError, KeyRange, KeySpace, KeyValue, KvError, LeaseId, Range, Revision,
+    Settings,
 };
 use loggos_client::{Client, ClientError, ErrorCode, blocking};
 use loggos_protocol::kv::{
@@ -27,8 +28,6 @@ const FIRST_REVISION: u64 = 1;
 /// The minimum number of revisions that a restore skips by default. Recoveries can push a revision
 /// ahead of the clock, and this covers ten of them.
 const REVISION_MARGIN: u64 = 10_000_000_000;
-/// The maximum number of concurrent requests.
-const WINDOW: usize = 1024;
 
 /// A key space as saved in a backup point.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -65,8 +64,8 @@ impl SavedSpace {
         SavedSpace { leases: BTreeMap::new(), objects: Vec::new(), ..self.clone() }
     }
 
-    /// Reads and verifies the saved keys. Leases are saved after keys, so a key whose lease is
-    /// missing expired in between, and is dropped.
+    /// Reads and verifies the saved keys. Without a cut, leases are saved after keys, so a key
+    /// whose lease is missing expired in between, and is dropped.
     pub(crate) fn read_keys(&self, store: &Store) -> Result<Vec<KeyValue>, BackupError> {
         let mut keys = Vec::new();
         for object in &self.objects {
@@ -79,26 +78,6 @@ impl SavedSpace {
         }
         keys.retain(|kv| kv.lease == LeaseId::NONE || self.leases.contains_key(&kv.lease.0));
         Ok(keys)
-    }
-}
-
-/// Runs the tasks concurrently, starting them in order, and returns their results in that order.
-async fn run_all<T: Send + 'static>(
-    tasks: impl Iterator<Item = impl Future<Output = Result<T, KvError>> + Send + 'static>,
-) -> Result<Vec<T>, KvError> {
-    let (mut tasks, mut running, mut results) = (tasks.fuse(), VecDeque::new(), Vec::new());
-    loop {
-        running.extend(tasks.by_ref().take(WINDOW - running.len()).map(tokio::spawn));
-        let Some(oldest) = running.pop_front() else { return Ok(results) };
-        results.push(oldest.await.expect("the task does not panic")?);
-    }
-}
-
-/// Turns the `harmless` rejection into `Ok(None)`.
-fn unless<T>(harmless: Rejection, result: Result<T, KvError>) -> Result<Option<T>, KvError> {
-    match result {
-        Err(KvError::Rejected(rejection)) if rejection == harmless => Ok(None),
-        result => result.map(Some),
     }
 }
 
@@ -123,18 +102,66 @@ pub(crate) async fn list_spaces(client: &Client) -> Result<(Vec<String>, bool), 
     Ok((Vec::from_iter(names), is_complete))
 }
 
+/// The key spaces of a point.
+pub(crate) struct SavedSpaces {
+    pub spaces: Vec<SavedSpace>,
+    /// False if the nodes could not list them, so that only `default` was looked for.
+    pub is_complete: bool,
+}
+
+/// Saves every key space of the copier's cut for point `number`. `before` has those of the last
+/// point. Returns `None` if they must be read again, from a new cut.
+pub(crate) fn save_spaces(
+    client: &blocking::Client,
+    copier: &mut LogCopier,
+    before: &[SavedSpace],
+    (store, number): (&Store, usize),
+    on_copied: &mut impl FnMut(u64),
+) -> Result<Option<SavedSpaces>, BackupError> {
+    let (homes, mut spaces) = (client.group_count()?, Vec::new());
+    let (mut names, mut is_complete) = (Vec::new(), true);
+    if copier.cut().is_none() {
+        (names, is_complete) = client.block_on(list_spaces)?;
+    }
+    for home in (0..homes).map(GroupId).filter(|_| copier.cut().is_some()) {
+        let reader = copier.key_spaces(home);
+        match client.block_on(async |_| reader.names().await) {
+            Err(error) if reader.is_overtaken(&error) => return Ok(None),
+            listed => names.extend(listed?),
+        }
+    }
+    names.sort_unstable();
+    for (index, name) in names.iter().enumerate() {
+        let group = GroupId::of_log_name(name, homes);
+        let reader = copier.key_spaces(group);
+        client.block_on(async |_| copier.keep_cut().await);
+        let copied = match client.block_on(async |_| reader.read(name).await) {
+            Err(error) if reader.is_overtaken(&error) => return Ok(None),
+            read => read?,
+        };
+        let before = before.iter().find(|of| of.name == *name);
+        let place = (store, &*format!("keys-{number:06}-{index:05}"), group);
+        let mut on_copied = |bytes| {
+            on_copied(bytes);
+            client.block_on(async |_| copier.keep_cut().await);
+        };
+        spaces.extend(save_space(name, copied, before, place, &mut on_copied)?);
+    }
+    Ok(Some(SavedSpaces { spaces, is_complete }))
+}
+
 /// Saves a key space in objects whose names begin with `stem`, unless it was never changed.
 /// `before` is the same key space in the last point.
-pub(crate) fn save_space(
-    client: &blocking::Client,
+fn save_space(
     name: &str,
+    CopiedSpace { revision, settings, mut keys, leases }: CopiedSpace,
     before: Option<&SavedSpace>,
-    (store, stem): (&Store, &str),
-    attempts: u32,
+    (store, stem, GroupId(group)): (&Store, &str, GroupId),
     on_copied: &mut impl FnMut(u64),
 ) -> Result<Option<SavedSpace>, BackupError> {
-    let (mut saved, mut keys) =
-        client.block_on(async |client| read_space(client, name, attempts).await)?;
+    let (Revision(revision), Settings { quota_bytes, history_revisions }) = (revision, settings);
+    let mut saved =
+        SavedSpace { revision, quota_bytes, history_revisions, leases, ..SavedSpace::unused(name) };
     // After a rollback of the disks, the same revision can have other keys.
     if let Some(same) = before.filter(|before| before.revision == saved.revision)
         && same.read_keys(store).is_ok_and(|stored| stored == keys)
@@ -142,7 +169,6 @@ pub(crate) fn save_space(
         (saved.objects, saved.has_large_values) = (same.objects.clone(), same.has_large_values);
         keys.clear();
     }
-    let group = GroupId::of_log_name(name, client.group_count()?).0;
     let mut keys = keys.into_iter().peekable();
     while keys.peek().is_some() {
         let (mut content, mut count) = (Vec::new(), 0);
@@ -156,43 +182,6 @@ pub(crate) fn save_space(
         saved.objects.push(Object::write(store, &stem, group, count, content)?);
     }
     Ok(Some(saved).filter(|saved| *saved != SavedSpace::unused(name)))
-}
-
-/// Reads a key space's metadata and keys. The returned `SavedSpace` has no objects yet.
-async fn read_space(
-    client: &Client,
-    name: &str,
-    attempts: u32,
-) -> Result<(SavedSpace, Vec<KeyValue>), BackupError> {
-    let space = KeySpace::open(client, name).await?;
-    let status = space.status().await?;
-    let Settings { quota_bytes, history_revisions } = status.value.settings;
-    let (revision, keys) = read_all_keys(&space, name, attempts).await?;
-    let mut saved =
-        SavedSpace { revision, quota_bytes, history_revisions, ..SavedSpace::unused(name) };
-    let leases = space.leases().await?.value.into_iter().map(|id| {
-        let space = space.clone();
-        async move { unless(Rejection::LeaseNotFound, space.lease(id, false).await) }
-    });
-    let leases = run_all(leases).await?.into_iter().flatten();
-    saved.leases = leases.map(|lease| (lease.value.id.0, lease.value.ttl_s)).collect();
-    Ok((saved, keys))
-}
-
-/// Returns the revision and all keys. Not throttled, because a history compaction aborts the read.
-async fn read_all_keys(
-    space: &KeySpace,
-    name: &str,
-    attempts: u32,
-) -> Result<(u64, Vec<KeyValue>), BackupError> {
-    for _ in 0..attempts {
-        match space.range(Range::new(KeyRange::prefix(""))).await {
-            Ok(all) => return Ok((all.header.revision.0, all.value.kvs)),
-            Err(KvError::Rejected(Rejection::Compacted(_))) => {}
-            Err(error) => return Err(error.into()),
-        }
-    }
-    Err(BackupError::Compacted { space: name.to_owned(), attempts })
 }
 
 // ---- restore --------------------------------------------------------------------------------

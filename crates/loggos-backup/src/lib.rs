@@ -1,11 +1,11 @@
 //! Backs up a running cluster's logs and keys to a directory or object store, and restores them.
 //!
 //! `loggos backup` and `loggos restore` call this crate. It is an ordinary client and never opens
-//! a data directory. A *set* is a chain of *points*. Each point lists every log as of one slot of
-//! its group, and holds the records appended since the previous point. It also holds every key
-//! space as of one revision.
+//! a data directory. A *set* is a chain of *points*. Each point lists every log as of one cut of
+//! all groups, and holds the records appended since the previous point. It also holds every key
+//! space as of that cut.
 //!
-//! Guarantee: a point covers every committed record that its logs had at that slot, and has each
+//! Guarantee: a point covers every committed record that its logs had at that cut, and has each
 //! transaction whole or not at all. It exists only after all of its objects have been read back. A
 //! restore verifies every object before it writes anything, and preserves each record's position
 //! and timestamp.
@@ -37,4 +37,4 @@ pub use error::BackupError;
 pub use point::{Point, load_points};
 pub use restore::{Contents, Marker, Origin, RestorePlan, RestoreTarget, Selection, StoredTier};
 pub use store::Store;
-pub use take::take_point;
+pub use take::{TakeOptions, take_point};

@@ -6,6 +6,7 @@
 //! records-…      runs of records (`runs.rs`), of one group, in the order of their timestamps
 //! tiered-…       a copy of an object in the cluster's tier (`tiered.rs`)
 //! keys-…         keys of one key space (`keys.rs`), in their order
+//! commits-…      the records of the transactions since the previous point (`transactions.rs`)
 //! ```
 //!
 //! A point is written after its objects and never replaced. A backup that is interrupted, or loses
@@ -14,7 +15,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use loggos_base::Checksum;
+use loggos_base::{Checksum, LogId};
 use loggos_client::LogStatus;
 use loggos_protocol::internal_logs::RESTORE_MARKER;
 use loggos_protocol::tier::LocalRetention;
@@ -87,6 +88,9 @@ pub struct Point {
     /// The state that was not saved. Absent in points from versions that backed up only logs.
     #[serde(default)]
     pub(crate) left_out: Option<LeftOut>,
+    /// Whether the logs and keys are a consistent cut. Earlier versions took none.
+    #[serde(default)]
+    pub(crate) is_cut: bool,
 }
 
 /// Cluster state that the point does not include.
@@ -101,6 +105,34 @@ pub(crate) struct LeftOut {
     pub gateway_logs: bool,
 }
 
+impl LeftOut {
+    /// The state that a backup normally has, each with the remedy.
+    pub(crate) fn shortcomings(&self) -> Vec<String> {
+        let mut lacking = Vec::new();
+        if self.gateway_logs {
+            lacking.push(
+                "any S2 streams or Kafka topic definitions and offsets, because the access token \
+                 cannot see them: add 's2/*' and 'loggos/kafka/*'"
+                    .to_owned(),
+            );
+        }
+        if self.other_key_spaces {
+            lacking.push(
+                "any key space other than `default`, because the nodes are too old to list them: \
+                 upgrade the nodes"
+                    .to_owned(),
+            );
+        }
+        if let count @ 1.. = self.access_tokens {
+            lacking.push(format!(
+                "the cluster's access tokens ({count}), because saving them needs the permission \
+                 `admin` and nodes of this version"
+            ));
+        }
+        lacking
+    }
+}
+
 fn name_of(number: usize) -> String {
     format!("point-{number:06}")
 }
@@ -108,6 +140,11 @@ fn name_of(number: usize) -> String {
 impl Point {
     pub fn record_objects(&self) -> impl Iterator<Item = &Object> {
         self.tiered.iter().map(|tiered| &tiered.object).chain(&self.objects)
+    }
+
+    /// The point's slot in each group that has logs.
+    pub fn slots(&self) -> BTreeMap<u16, u64> {
+        self.logs.iter().filter_map(|log| Some((LogId(log.log).group().0, log.slot?))).collect()
     }
 
     pub(crate) fn log_ids(&self) -> BTreeSet<u32> {
@@ -144,9 +181,7 @@ impl Point {
     /// Returns a message for each kind of cluster state that this point omits.
     pub fn omissions(&self) -> Vec<String> {
         let number = self.number;
-        let Some(LeftOut { access_tokens, audit_log, other_key_spaces, gateway_logs }) =
-            self.left_out
-        else {
+        let Some(left_out) = self.left_out else {
             return vec![format!(
                 "point {number} was written by an earlier version, and has no keys, leases, \
                  access tokens, audit log, sessions or members; locks outside the key space \
@@ -161,23 +196,13 @@ impl Point {
             ));
         }
         lines.extend(self.history_warning());
-        if gateway_logs {
+        lines.extend(
+            left_out.shortcomings().iter().map(|what| format!("point {number} lacks {what}")),
+        );
+        if !self.is_cut && (self.slots().len() > 1 || !self.key_spaces.is_empty()) {
             lines.push(format!(
-                "point {number} lacks any S2 streams or Kafka topic definitions and offsets, \
-                 because the access token could not see them: add 's2/*' and 'loggos/kafka/*'"
-            ));
-        }
-        if other_key_spaces {
-            lines.push(format!(
-                "point {number} has no key space other than `default`, because the nodes were \
-                 too old to list them: upgrade the nodes and back up again"
-            ));
-        }
-        if access_tokens > 0 {
-            lines.push(format!(
-                "point {number} lacks the cluster's access tokens ({access_tokens}), because \
-                 saving them needs the permission `admin` and nodes of this version: create them \
-                 again after a restore"
+                "point {number} has saved its groups and key spaces one after another, so it may \
+                 have a write without an earlier one"
             ));
         }
         if self.transactions.are_used {
@@ -186,7 +211,7 @@ impl Point {
                  restart their producers after a restore"
             ));
         }
-        if audit_log {
+        if left_out.audit_log {
             lines.push(format!("point {number} lacks the audit log: save it with `loggos audit`"));
         }
         lines.push(

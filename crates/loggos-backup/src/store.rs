@@ -138,10 +138,20 @@ impl Store {
         bytes: Bytes,
         existing: Existing,
     ) -> Result<(), BackupError> {
+        let is_stored = || self.get(name).is_ok_and(|stored| stored.as_ref() == Some(&bytes));
         let written = match self {
-            Store::Folder(folder) => write_file(folder, name, &bytes[..], existing),
+            Store::Folder(folder) => match write_file(folder, name, &bytes[..], existing) {
+                // A file server may repeat a request whose reply was lost.
+                Err(error) if error.kind() == io::ErrorKind::AlreadyExists && is_stored() => {
+                    folder.open().and_then(|directory| File::open(directory.path())?.sync_all())
+                }
+                written => written,
+            },
+            // After a lost reply, the client gives up or finds its own object in the way.
             #[cfg(feature = "object-storage")]
-            Store::Bucket(bucket) => bucket.put(name, bytes.clone(), existing == Existing::Replace),
+            Store::Bucket(bucket) => bucket
+                .put(name, bytes.clone(), existing == Existing::Replace)
+                .or_else(|error| if is_stored() { Ok(()) } else { Err(error) }),
         };
         written.map_err(failed(name))?;
         if self.get(name)? != Some(bytes) {
@@ -186,6 +196,15 @@ mod tests {
     use std::fs;
 
     use super::*;
+
+    #[test]
+    fn a_repeated_write_succeeds_only_with_the_same_content() {
+        let scratch = tempfile::tempdir().unwrap();
+        let store = Store::at(scratch.path().to_str().unwrap()).unwrap();
+        let put =
+            |content: &'static str| store.put("point", content.into(), Existing::Keep).is_ok();
+        assert_eq!(["own", "own", "another"].map(put), [true, true, false]);
+    }
 
     #[test]
     fn a_set_stays_in_one_directory_when_its_path_leads_elsewhere() {

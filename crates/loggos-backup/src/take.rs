@@ -8,14 +8,14 @@ use loggos_base::GroupId;
 use loggos_client::blocking::Client;
 use loggos_client::copy::{Copied, CopyError, LogCopier};
 use loggos_client::{ClientError, ErrorCode, ReadLevel};
-use loggos_protocol::internal_logs::{KAFKA_TOPICS, S2_CATALOG};
+use loggos_protocol::internal_logs::{KAFKA_TOPICS, RESTORE_MARKER, S2_CATALOG};
 use loggos_protocol::{HUGE_FEATURE_LEVEL, RECORD_BYTES_MAX, tier};
 
 use super::compacted::{Compacted, Restart};
 use super::error::BackupError;
 use super::history::prefix::restart_positions;
 use super::history::{check_history, find_reverted};
-use super::keys::{list_spaces, save_space};
+use super::keys::{SavedSpaces, list_spaces, save_spaces};
 use super::object::{OBJECT_BYTES, Object};
 use super::point::{
     FORMAT_OF_LOGS, FORMAT_WITH_BATCHES, FORMAT_WITH_GAPS, FORMAT_WITH_KEYS,
@@ -26,14 +26,25 @@ use super::runs::Run;
 use super::store::Store;
 use super::tiered::TierCopy;
 use super::tokens::{self, save_tokens};
+use super::transactions::Commits;
 
-/// Adds a point to the set, in at most `attempts` attempts. `on_copied` is called with the number
-/// of bytes copied, and may wait. If `on_copied_in_store` is given, tiered records are copied
-/// within the store where possible, and it is called with their size.
+/// How a point is taken, and which shortcomings it may have.
+#[derive(Clone, Copy, Debug)]
+pub struct TakeOptions {
+    pub attempts: u32,
+    /// If no cut can be taken, the groups and key spaces may be saved one after another.
+    pub allows_skew: bool,
+    /// The point may lack what the access token cannot read, or the nodes cannot list.
+    pub allows_partial: bool,
+}
+
+/// Adds a point to the set. `on_copied` is called with the number of bytes copied, and may wait. If
+/// `on_copied_in_store` is given, tiered records are copied within the store where possible, and it
+/// is called with their size.
 pub fn take_point(
     client: &Client,
     store: &Store,
-    attempts: u32,
+    TakeOptions { attempts, allows_skew, allows_partial }: TakeOptions,
     mut on_copied: impl FnMut(u64),
     on_copied_in_store: Option<&mut dyn FnMut(u64)>,
 ) -> Result<Point, BackupError> {
@@ -43,6 +54,12 @@ pub fn take_point(
     if let Some(other) = points.last().filter(|last| last.cluster_id != cluster_id) {
         return Err(BackupError::OtherCluster(other.cluster_id.clone()));
     }
+    if client.block_on(is_being_restored)? {
+        return Err(BackupError::Restoring);
+    }
+    // Fail before the copy rather than after it.
+    let (tokens, is_complete) = (client.block_on(save_tokens)?, client.block_on(list_spaces)?.1);
+    left_out(client, tokens.is_some(), is_complete, allows_partial)?;
     let cleaned = client.block_on(async |client| client.cleaned_logs().await)?;
     let listed = client.list_logs(ReadLevel::ReadIndex)?;
     let last = points.last();
@@ -77,6 +94,7 @@ pub fn take_point(
         key_spaces: Vec::new(),
         access_tokens: Vec::new(),
         left_out: None,
+        is_cut: false,
     };
     let mut tier_copy = TierCopy::new(number, &last.map(Point::stable_logs).unwrap_or_default());
     if let Some(on_copied) =
@@ -94,10 +112,12 @@ pub fn take_point(
     for log in &mut before {
         log.tail = restarts.get(&log.log).copied().unwrap_or(log.tail);
     }
-    let mut copier = client.block_on(async |client| LogCopier::new(client, &before, attempts));
+    let copier = client.block_on(async |client| LogCopier::new(client, &before, attempts));
+    let mut copier = copier.with_previous_slots(last.map(Point::slots).unwrap_or_default());
+    let (mut key_attempts, mut is_cut) = (0, true);
     let mut writer = ObjectWriter::new(store, &mut point);
     restarts.into_iter().try_for_each(|(log, position)| writer.restart(log, position))?;
-    let logs = loop {
+    let (logs, SavedSpaces { spaces, is_complete }) = loop {
         let step = client.block_on(async |_| copier.step().await);
         writer.rewind(copier.take_rewinds())?;
         match step {
@@ -108,7 +128,27 @@ pub fn take_point(
                 writer.push(group, &run, stable.is_none_or(|stable| run.end() <= *stable))?;
             }
             Ok(Copied::Restart(log)) => writer.restart(log, 0)?,
-            Ok(Copied::Point(logs)) => break logs,
+            // Even without a cut, keys come after logs: a lock's fencing token is a revision, so no
+            // fence that came from a lock is above the saved revision of its key space.
+            Ok(Copied::Point(logs)) => {
+                let (before, place) = (last.map_or(&[][..], |of| &of.key_spaces), (store, number));
+                if let Some(keys) = save_spaces(client, &mut copier, before, place, &mut on_copied)?
+                {
+                    break (logs, keys);
+                }
+                key_attempts += 1;
+                if key_attempts == attempts {
+                    return Err(BackupError::KeysOvertaken { attempts });
+                }
+            }
+            Err(CopyError::NoCut(why)) => {
+                // The logs of one group are always listed at one slot.
+                is_cut = client.groups()?.len() == 1 && client.block_on(list_spaces)?.0.is_empty();
+                if !is_cut && !allows_skew {
+                    return Err(BackupError::NoCut(why));
+                }
+                copier.forgo_cuts();
+            }
             Err(CopyError::Overtaken(log)) => return Err(BackupError::Overtaken { log, attempts }),
             Err(CopyError::MissingRecord(log, position)) => {
                 return Err(BackupError::MissingRecord(log, position));
@@ -121,8 +161,12 @@ pub fn take_point(
     let numbers = BTreeSet::from_iter(logs.iter().map(|log| log.log));
     point.last_records.retain(|log, _| numbers.contains(log));
     (point.logs, point.tiered) = (logs, tier_copy.objects);
+    (point.key_spaces, point.is_cut) = (spaces, is_cut);
     point.compacted.finish(&numbers);
     point.transactions.are_used = copier.has_transactions();
+    if let Some(cut) = copier.cut().filter(|_| copier.has_transactions()) {
+        point.transactions.commits = Some(Commits::save(store, number, cut)?);
+    }
     point.transactions.has_gaps |= tier_copy.has_gaps;
     point.transactions.stable = copier.stable_positions().clone();
     point.transactions.rewinds.retain(|(log, _)| numbers.contains(log));
@@ -140,14 +184,6 @@ pub fn take_point(
             }
             Err(error) => tracing::warn!(%error, "cannot read the local retention of topics"),
         }
-    }
-    // Keys come after logs: a lock's fencing token is a revision, so no fence that came from a lock
-    // is above the saved revision of its key space.
-    let (names, is_complete) = client.block_on(list_spaces)?;
-    for (index, name) in names.iter().enumerate() {
-        let before = last.iter().flat_map(|last| &last.key_spaces).find(|of| of.name == *name);
-        let place = (store, &*format!("keys-{number:06}-{index:05}"));
-        point.key_spaces.extend(save_space(client, name, before, place, attempts, &mut on_copied)?);
     }
     // Objects that the store has copied may hold batches too.
     let has_batches = point.format == FORMAT_WITH_BATCHES
@@ -168,12 +204,7 @@ pub fn take_point(
         point.format = FORMAT_WITH_KEYS;
     }
     let tokens = client.block_on(save_tokens)?;
-    point.left_out = Some(LeftOut {
-        access_tokens: if tokens.is_some() { 0 } else { status.security.tokens },
-        audit_log: status.security.requires_token,
-        other_key_spaces: !is_complete,
-        gateway_logs: [S2_CATALOG, KAFKA_TOPICS].iter().any(|name| is_hidden(client, name)),
-    });
+    point.left_out = Some(left_out(client, tokens.is_some(), is_complete, allows_partial)?);
     point.access_tokens = tokens.unwrap_or_default();
     if tokens::feature_level(&point.access_tokens) >= loggos_protocol::Rule::FEATURE_LEVEL {
         point.format = FORMAT_WITH_TRANSACTIONS_OR_RULES;
@@ -189,6 +220,33 @@ fn keep_latest(saved: &mut BTreeMap<u32, (u64, u64)>, copied: &BTreeMap<u32, (u6
         if saved.get(log).is_none_or(|(position, _)| *position < record.0) {
             saved.insert(*log, *record);
         }
+    }
+}
+
+async fn is_being_restored(client: &loggos_client::Client) -> Result<bool, ClientError> {
+    match client.find_log(RESTORE_MARKER, ReadLevel::ReadIndex).await {
+        Err(ClientError::Server { code: ErrorCode::Denied, .. }) => Ok(false),
+        found => Ok(found?.is_some()),
+    }
+}
+
+/// Finds what the point will lack. Unless it `allows_partial`, that may only be the audit log.
+fn left_out(
+    client: &Client,
+    has_tokens: bool,
+    has_all_spaces: bool,
+    allows_partial: bool,
+) -> Result<LeftOut, BackupError> {
+    let security = client.status()?.security;
+    let left_out = LeftOut {
+        access_tokens: if has_tokens { 0 } else { security.tokens },
+        audit_log: security.requires_token,
+        other_key_spaces: !has_all_spaces,
+        gateway_logs: [S2_CATALOG, KAFKA_TOPICS].iter().any(|name| is_hidden(client, name)),
+    };
+    match left_out.shortcomings() {
+        lacking if lacking.is_empty() || allows_partial => Ok(left_out),
+        lacking => Err(BackupError::Partial(lacking.join("; and "))),
     }
 }
 

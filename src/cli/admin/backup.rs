@@ -7,12 +7,10 @@ use std::time::{Duration, Instant};
 
 use loggos_backup::{
     BackupError, Contents, Marker, Point, RestorePlan, RestoreTarget, Selection, Store,
-    load_points, take_point,
+    TakeOptions, load_points, take_point,
 };
-use loggos_base::LogId;
 use loggos_client::blocking::Client;
 use loggos_io::tier::{TierError, TierErrorKind};
-use loggos_stores::directory::Volatility;
 use serde::Serialize;
 use serde_json::json;
 
@@ -76,10 +74,9 @@ struct PointReport {
 
 impl PointReport {
     fn of(point: &Point) -> PointReport {
-        let slots = point.logs.iter().filter_map(|log| Some((LogId(log.log).group().0, log.slot?)));
         PointReport {
             point: point.number,
-            slots: slots.collect(),
+            slots: point.slots(),
             ended_ms: point.ended_ms,
             logs: point.logs.len(),
             records: point.record_objects().map(|object| object.records).sum(),
@@ -107,15 +104,15 @@ pub(crate) fn backup(args: &BackupArgs) -> Result<(), CliError> {
     let client = connect(&args.target)?;
     if let Some(folder) = store.folder() {
         make_folder(folder).map_err(|error| CliError::usage(format!("{}: {error}", args.to)))?;
-        if let Some(risk) = store.volatility().map_err(failed)? {
-            note!("warning: {} {risk}", args.to);
-            if risk == Volatility::Memory && confirm::is_interactive() {
-                confirm::ask("Back up to it anyway?")?;
-            }
+        if let Some(risk) = store.volatility().map_err(failed)?.filter(|_| !args.allow_volatile) {
+            let to = &args.to;
+            return Err(CliError::usage(format!("{to} {risk}, or add --allow-volatile")));
         }
     }
+    let options =
+        TakeOptions { attempts: args.attempts, allows_skew: args.allow_skew, allows_partial: true };
     let take = |in_store: Option<&mut dyn FnMut(u64)>| {
-        take_point(&client, &store, args.attempts, progress("copied", args.bytes_per_s), in_store)
+        take_point(&client, &store, options, progress("copied", args.bytes_per_s), in_store)
     };
     let mut in_store = progress("copied inside the store", u64::MAX);
     let taken = match take(if args.through_nodes { None } else { Some(&mut in_store) }) {

@@ -29,8 +29,8 @@ pub(crate) struct BackupArgs {
     #[arg(long, value_name = "BYTES", default_value_t = 64 * MIB as u64,
           value_parser = bytes_in(1..=u64::MAX))]
     pub bytes_per_s: u64,
-    /// Fail after this many attempts in which a trim, a deletion or a history compaction removed
-    /// data before it was copied
+    /// Fail after this many attempts in which a trim, a deletion or a cleaning removed data before
+    /// it was copied
     #[arg(long, value_name = "N", default_value_t = 100,
           value_parser = clap::value_parser!(u32).range(1..))]
     pub attempts: u32,
@@ -38,6 +38,12 @@ pub(crate) struct BackupArgs {
     /// same bucket, or if both are directories]
     #[arg(long)]
     pub through_nodes: bool,
+    /// If the groups and key spaces cannot be saved as of one moment, save them one after another
+    #[arg(long)]
+    pub allow_skew: bool,
+    /// Accept a directory that is in memory, or in a container's own layer
+    #[arg(long)]
+    pub allow_volatile: bool,
     /// Print one JSON object [default: text]
     #[arg(long)]
     pub json: bool,

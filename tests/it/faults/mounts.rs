@@ -25,8 +25,9 @@ fn a_tier_in_memory_is_refused_and_a_backup_there_warns() {
     assert_eq!(fs::read_dir(path).unwrap().count(), 0);
 
     let backup = run(&["backup", "--to", path, "--target", &cluster.targets()]);
-    let warns = String::from_utf8_lossy(&backup.stderr).contains("is in memory");
-    assert!(backup.status.success() && warns, "{backup:?}");
+    let names_cause = String::from_utf8_lossy(&backup.stderr).contains("is in memory");
+    assert!(backup.status.code() == Some(2) && names_cause, "{backup:?}");
+    cluster.command(&format!("backup --to {path} --allow-volatile")).unwrap();
     cluster.command("backup --to memory:///set").unwrap_err();
 }
 

@@ -1,6 +1,6 @@
-//! Copies all logs of a cluster as they were at one slot of their group. This is the part of
-//! `loggos backup` that talks to the cluster, and the simulator runs it too. It is not a stable
-//! interface.
+//! Copies all logs of a cluster as they were at one *cut*, which lists each group at one slot. This
+//! is the part of `loggos backup` that talks to the cluster, and the simulator runs it too. It is
+//! not a stable interface.
 //!
 //! Records never change, so the copy can take its time, unless a trim or a deletion *overtakes* it.
 //! Omitting the affected records would be wrong: a log that compacts itself, like the S2 catalog or
@@ -8,26 +8,34 @@
 //! listed again, and another attempt copies the records that have arrived since. The backup point
 //! is the listing of the first attempt that is not overtaken.
 //!
-//! Each attempt lists all groups again, so that their slots stay close in time. Its records are
-//! newer than those of earlier attempts, so each group's objects stay in timestamp order.
+//! Each attempt takes a new cut. Its records are newer than those of earlier attempts, so each
+//! group's objects stay in timestamp order.
 //!
 //! Compaction by key overtakes a copy in the same way. If it has even removed a tombstone that was
 //! not copied, that log starts over, out of timestamp order: its earlier copies would bring the
-//! deleted key back.
+//! deleted key back. That could happen in every attempt, so the leaders are then asked to postpone
+//! their cleanings.
 //!
 //! Records that are undecided at the listing are copied as gaps, whatever becomes of them later. So
 //! the runs from a log's *stable position* on belong to that listing alone. The next attempt or
 //! backup copies them again, which is also out of timestamp order.
 
+mod cut;
+mod keys;
 mod reader;
 mod runs;
 
+pub use cut::Cut;
+pub use keys::{CopiedSpace, SpaceReader};
 pub use runs::{Heads, Run};
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;
+use std::time::Duration;
 
+use loggos_protocol::cut::CutRequest;
 use loggos_protocol::internal_logs::is_internal;
+use tokio::time::Instant;
 
 use self::reader::LogReader;
 use crate::admin::listing::{GroupListing, list_group, list_paused};
@@ -45,6 +53,9 @@ const PREFETCH_BYTES: usize = 128 << 20;
 /// The first attempt prefetches only the logs that have at most this much to copy.
 const SMALL_LOG_BYTES: u64 = 1 << 20;
 
+/// How often the nodes are reminded to keep the cut, and to postpone their cleanings.
+const REMINDER_INTERVAL: Duration = Duration::from_secs(2);
+
 const S2_CATALOG: &str = "s2/catalog";
 /// The name prefixes of the logs behind S2 streams and Kafka partitions, each paired with the
 /// catalog log that lists them.
@@ -59,6 +70,9 @@ pub enum CopyError {
     /// The log of this name has no record at this position, which is below its tail.
     #[error("the log {0:?} has no record at position {1}")]
     MissingRecord(String, u64),
+    /// No cut could be taken, for this reason. The copy can go on after [`LogCopier::forgo_cuts`].
+    #[error("{0}")]
+    NoCut(String),
     /// A request has failed.
     #[error(transparent)]
     Client(#[from] ClientError),
@@ -73,7 +87,7 @@ pub enum Copied {
     /// runs that follow.
     Restart(u32),
     /// The copy is complete: every record that these logs retain has been yielded, by this copy or
-    /// an earlier one.
+    /// an earlier one. A further step begins another attempt.
     Point(Vec<LogStatus>),
 }
 
@@ -94,6 +108,13 @@ pub struct LogCopier {
     stable: BTreeMap<u32, u64>,
     /// The stable positions of overtaken listings that the caller has yet to take.
     rewinds: BTreeMap<u32, u64>,
+    /// The slot of each group in the previous point.
+    previous_slots: BTreeMap<u16, u64>,
+    takes_cuts: bool,
+    /// The latest listing's cut.
+    cut: Option<Cut>,
+    postpones_cleaning: bool,
+    reminded_at: Instant,
 }
 
 /// The readers of one listing, by group.
@@ -136,7 +157,50 @@ impl LogCopier {
             has_transactions: false,
             stable: BTreeMap::new(),
             rewinds: BTreeMap::new(),
+            previous_slots: BTreeMap::new(),
+            takes_cuts: true,
+            cut: None,
+            postpones_cleaning: false,
+            reminded_at: Instant::now(),
         }
+    }
+
+    /// Makes [`Cut::committed`] list only the commits after each group's slot in `slots`.
+    #[must_use]
+    pub fn with_previous_slots(self, slots: BTreeMap<u16, u64>) -> LogCopier {
+        LogCopier { previous_slots: slots, ..self }
+    }
+
+    /// Lists the groups one after another from now on. The point may then have a write without an
+    /// earlier one to another group, or to a key space. It still has whole transactions.
+    pub fn forgo_cuts(&mut self) {
+        (self.takes_cuts, self.cut) = (false, None);
+    }
+
+    /// The cut to which the last step belongs.
+    pub fn cut(&self) -> Option<&Cut> {
+        self.cut.as_ref()
+    }
+
+    /// A reader of a group's key spaces, as of [`LogCopier::cut`] if there is one.
+    pub fn key_spaces(&self, group: GroupId) -> SpaceReader {
+        SpaceReader { client: self.client.of_group(group), cut: self.cut().map(|cut| cut.number) }
+    }
+
+    /// Keeps the nodes from dropping the cut. Each step does that too.
+    pub async fn keep_cut(&mut self) {
+        if self.reminded_at.elapsed() >= REMINDER_INTERVAL {
+            if self.postpones_cleaning {
+                self.tell_groups(CutRequest::PostponeCleaning(true)).await;
+            }
+            self.tell_groups(CutRequest::Keep).await;
+            self.reminded_at = Instant::now();
+        }
+    }
+
+    async fn tell_groups(&self, asked: CutRequest) {
+        let groups = self.cut.iter().flat_map(|cut| cut.slots.keys().copied().map(GroupId));
+        Box::pin(cut::tell(&self.client, &Vec::from_iter(groups), asked)).await;
     }
 
     /// Whether a listed group has ever taken part in a transaction.
@@ -159,8 +223,9 @@ impl LogCopier {
     /// Returns the next run, or the backup point once the copy is complete.
     ///
     /// # Errors
-    /// [`CopyError`]. The copier cannot continue after an error.
+    /// [`CopyError`]. The copier can continue only after [`CopyError::NoCut`].
     pub async fn step(&mut self) -> Result<Copied, CopyError> {
+        self.keep_cut().await;
         loop {
             if let Some(log) = self.restarts.pop() {
                 return Ok(Copied::Restart(log));
@@ -173,7 +238,12 @@ impl LogCopier {
                     }
                     let is_first = self.overtaken.is_empty();
                     match self.end_attempt() {
-                        (logs, None) => return Ok(Copied::Point(logs)),
+                        (logs, None) => {
+                            if std::mem::take(&mut self.postpones_cleaning) {
+                                self.tell_groups(CutRequest::PostponeCleaning(false)).await;
+                            }
+                            return Ok(Copied::Point(logs));
+                        }
                         // Tombstones may have expired since the last point, through no fault of
                         // this copy.
                         _ if is_first && !self.restarts.is_empty() => None,
@@ -193,13 +263,20 @@ impl LogCopier {
     /// Lists the logs and starts an attempt. If a listed log is known to have been deleted
     /// already, returns its name instead.
     async fn begin_attempt(&mut self) -> Result<Option<String>, CopyError> {
-        let listings = self.list_groups().await?.into_iter();
+        let listings = if self.takes_cuts {
+            Box::pin(self.take_cut()).await?
+        } else {
+            self.list_groups().await?
+        };
+        let listings = listings.into_iter();
         let (groups, undecided): (Vec<_>, Vec<_>) =
             listings.map(|listing| (listing.logs, listing.undecided)).unzip();
         if let Some(name) = repeated_name(&groups) {
             return Ok(Some(name.clone()));
         }
-        if let Some(deleted) = self.find_deleted_stream(&groups).await? {
+        if !self.takes_cuts
+            && let Some(deleted) = self.find_deleted_stream(&groups).await?
+        {
             return Ok(Some(deleted));
         }
         let mut undecided = BTreeMap::from_iter(undecided.into_iter().flatten());
@@ -220,7 +297,9 @@ impl LogCopier {
     fn end_attempt(&mut self) -> (Vec<LogStatus>, Option<String>) {
         let (mut logs, mut overtaken) = (Vec::new(), None);
         let groups = self.attempt.take().into_iter().flat_map(|attempt| attempt.groups);
-        for LogReader { log, stable, is_overtaken, scan, must_restart, .. } in groups.flatten() {
+        for reader in groups.flatten() {
+            let LogReader { log, stable, is_overtaken, is_swept, scan, must_restart, .. } = reader;
+            self.postpones_cleaning |= is_swept;
             self.copied
                 .insert(log.log, if must_restart { (0, ScanCheck::new()) } else { (stable, scan) });
             self.restarts.extend(must_restart.then_some(log.log));
@@ -233,7 +312,19 @@ impl LogCopier {
         (logs, overtaken)
     }
 
-    /// The logs that each group holds, indexed by group.
+    /// The logs that each group holds in a new cut, indexed by group.
+    async fn take_cut(&mut self) -> Result<Vec<GroupListing>, CopyError> {
+        if self.postpones_cleaning {
+            self.tell_groups(CutRequest::PostponeCleaning(true)).await;
+        }
+        let (cut, mut listings) = cut::take(&self.client, &self.previous_slots).await?;
+        (self.cut, self.reminded_at) = (Some(cut), Instant::now());
+        self.has_transactions |= listings.values().any(|listing| listing.has_transactions);
+        let end = listings.keys().next_back().map_or(0, |last| last.0 + 1);
+        Ok((0..end).map(|group| listings.remove(&GroupId(group)).unwrap_or_default()).collect())
+    }
+
+    /// Like [`LogCopier::take_cut`], but lists the groups one after another.
     ///
     /// The groups of the catalogs are listed last. A stream enters the catalog before its log is
     /// created, and is marked there before its log is deleted. So the catalog has no live stream

@@ -1,4 +1,5 @@
-//! Lists the logs of a group at one slot, with the records that are undecided at that slot.
+//! Lists the logs of a group at one slot, with the records that are undecided at that slot. A backup
+//! uses this if it cannot take a cut.
 //!
 //! Guarantee: the listings of [`list_paused`] have each transaction committed either in all of its
 //! groups or in none. A transaction with one participant ends in a single slot. The others have
@@ -137,7 +138,8 @@ async fn change(
     }
 }
 
-async fn in_each<T, F>(
+/// Asks all these groups at the same time.
+pub(super) async fn in_each<T, F>(
     client: &Client,
     groups: &[GroupId],
     ask: impl Fn(Client) -> F,

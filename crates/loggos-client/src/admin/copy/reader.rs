@@ -28,6 +28,8 @@ pub(super) struct LogReader {
     runs: VecDeque<Run>,
     /// Some of the listed records were gone before they were read.
     pub is_overtaken: bool,
+    /// Compaction by key has overtaken the reader.
+    pub is_swept: bool,
     pub scan: ScanCheck,
     /// Tombstones were removed before they were read, so the log's earlier copies are useless.
     pub must_restart: bool,
@@ -51,6 +53,7 @@ impl LogReader {
             bytes_max,
             runs: VecDeque::new(),
             is_overtaken: false,
+            is_swept: false,
             scan,
             must_restart: false,
         }
@@ -81,6 +84,7 @@ impl LogReader {
             }
             Ok(read) if !self.scan.admits(read.first, read.marks) => {
                 (self.next, self.is_overtaken, self.must_restart) = (self.log.tail, true, true);
+                self.is_swept = true;
             }
             Ok(read) => {
                 let LogStatus { log, tail, .. } = self.log;
@@ -92,7 +96,8 @@ impl LogReader {
                         // The records that replace those of the gap may be beyond the listed tail,
                         // or have been undecided.
                         let is_cleaned = part.is_gap() && !part.is_aborted();
-                        self.is_overtaken |= is_cleaned && read.marks.horizon.0 > self.stable;
+                        self.is_swept |= is_cleaned && read.marks.horizon.0 > self.stable;
+                        self.is_overtaken |= self.is_swept;
                         bytes += size_of::<Run>() + part.block.len();
                         self.next = part.end();
                         self.runs.push_back(part);

@@ -70,6 +70,7 @@ pub(super) async fn run(client: Client, setup: ClientSetup, reports: Arc<Reports
                 Err(error @ CopyError::MissingRecord(..)) => {
                     return reports.push(Report::Complaint(format!("a backup fails: {error}")));
                 }
+                Err(CopyError::NoCut(_)) => copier.forgo_cuts(),
                 Err(CopyError::Overtaken(_) | CopyError::Client(_)) => break,
             }
         }
