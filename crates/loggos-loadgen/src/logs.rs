@@ -5,12 +5,14 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use loggos_base::{GroupId, LogConfig, LogId, Position};
+use loggos_base::{DEFAULT_LOG_NAME, GroupId, LogConfig, LogId, Position};
 use loggos_client::blocking::Client;
 use loggos_client::{ClientError, ReadLevel};
 
 use super::run::{RunOptions, ThreadError};
 
+/// Logs whose names begin with this belong to the load generator.
+pub const OWN_LOG_PREFIX: &str = "bench-";
 /// Logs are created from this many threads, so that the cluster can batch the durable writes.
 const CREATORS: usize = 32;
 
@@ -58,7 +60,8 @@ fn check_reach(logs: &[LogId], connections: usize) -> Result<(), LogsError> {
 
 fn make_logs(options: &RunOptions) -> Result<Arc<[LogId]>, LogsError> {
     let count = options.workload.logs;
-    if count == 1 && options.workload.log.is_none() {
+    // This log always exists, so the load needs no permission to create it.
+    if options.workload.log.as_deref() == Some(DEFAULT_LOG_NAME) {
         return Ok(Arc::new([LogId(0)]));
     }
     let client = Client::connect(options.addresses.clone(), options.credentials.client_options())?;
@@ -78,7 +81,7 @@ fn make_logs(options: &RunOptions) -> Result<Arc<[LogId]>, LogsError> {
     let mut logs = vec![LogId(0); count];
     std::thread::scope(|scope| {
         let creators: Vec<_> =
-            (0..CREATORS).map(|creator| scope.spawn(move || create(creator))).collect();
+            (0..CREATORS.min(count)).map(|creator| scope.spawn(move || create(creator))).collect();
         for creator in creators {
             for (index, log) in creator.join().map_err(|_| ThreadError::Panicked)?? {
                 logs[index] = log;
@@ -90,7 +93,7 @@ fn make_logs(options: &RunOptions) -> Result<Arc<[LogId]>, LogsError> {
 
 /// Returns a name for log `index`, chosen so that the logs spread evenly over the groups.
 fn log_name(index: usize, group_count: u16) -> String {
-    let name = format!("bench-{index:04}");
+    let name = format!("{OWN_LOG_PREFIX}{index:04}");
     let wanted = GroupId((index % usize::from(group_count)) as u16);
     let is_there = |name: &String| GroupId::of_log_name(name, group_count) == wanted;
     let more = (0u32..).map(|more| format!("{name}-{more}"));

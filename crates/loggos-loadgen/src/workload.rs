@@ -114,9 +114,9 @@ pub struct Workload {
     /// How each append or run is compressed.
     #[serde(default, skip_serializing_if = "Compression::is_none")]
     pub compression: Compression,
-    /// The number of logs, which are used round-robin. With 1, the log is `default`.
+    /// The number of logs, which are used round-robin.
     pub logs: usize,
-    /// The name of a log to use instead of `default`. Agents receive only its id.
+    /// The name of a log to use instead of the load's own. Agents receive only its id.
     #[serde(skip)]
     pub log: Option<String>,
     /// The number of subscribers, each with its own connection.

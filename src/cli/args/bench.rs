@@ -178,12 +178,15 @@ pub(crate) struct BenchArgs {
     #[arg(long)]
     pub no_runs: bool,
     /// Spread the operations evenly over this many logs, up to 10000. They are named bench-0000,
-    /// bench-0001 and so on, and are created if necessary. 1 uses the log `default`
+    /// bench-0001 and so on, and are created if necessary
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = number::<usize>)]
     pub logs: usize,
-    /// Use this log instead of `default`, and create it if necessary
+    /// Use this log instead of bench-0000, and create it if necessary
     #[arg(long, value_name = "NAME", conflicts_with_all = ["logs", "groups"])]
     pub log: Option<String>,
+    /// Append the load to --log even if it holds other records. They cannot be separated again
+    #[arg(long, requires = "log")]
+    pub yes: bool,
     /// Run this many subscribers, up to 4096, and report how long records take to reach them. They
     /// use separate connections, spread over the nodes and logs. Records must then be at least 8
     /// bytes long (24 with --history)

@@ -1,4 +1,5 @@
-//! Asks for confirmation before a command deletes more than the user probably intended.
+//! Stops a command that would destroy more than the user probably intended. A person at a terminal
+//! is asked, and a script is refused unless it passes the flag that states the intent.
 
 use std::io::{self, IsTerminal};
 
@@ -11,6 +12,20 @@ use crate::cli::error::CliError;
 /// it read from its terminal.
 pub(crate) fn is_interactive() -> bool {
     io::stderr().is_terminal() && tcgetpgrp(io::stdin()).is_ok_and(|group| group == getpgrp())
+}
+
+/// Lets a command go on with a destructive `effect` if `flag` was given, or if a person agrees.
+///
+/// # Errors
+/// Exit 3 otherwise.
+pub(crate) fn require(effect: &str, flag: &str, is_given: bool) -> Result<(), CliError> {
+    if is_given {
+        Ok(())
+    } else if is_interactive() {
+        ask(&format!("{effect}. Continue?"))
+    } else {
+        Err(CliError::failed(format!("{effect}; add {flag} if you mean that")))
+    }
 }
 
 /// Asks the question on standard error, and reads the answer from standard input.

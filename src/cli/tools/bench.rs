@@ -21,6 +21,7 @@ use loggos_bench::hosts::supervise;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use crate::cli::args::{BenchArgs, BenchRole};
+use crate::cli::client::confirm;
 use crate::cli::client::targets::unreachable_targets;
 use crate::cli::error::CliError;
 use crate::cli::node::backend;
@@ -29,13 +30,13 @@ use crate::cli::output::Output;
 use crate::cli::process::watch_signals;
 use loggos_base::{Action, Secret, Token};
 use loggos_client::blocking::Client;
-use loggos_client::{ChangeOptions, ClientOptions, MemberChange};
+use loggos_client::{ChangeOptions, ClientOptions, MemberChange, ReadLevel};
 use loggos_loadgen::agents::{self, AgentError};
 use loggos_loadgen::bench::{self, RunError};
 use loggos_loadgen::gateway::{self, Protocol};
 use loggos_loadgen::histogram::write_interval_log;
 use loggos_loadgen::local::LocalCluster;
-use loggos_loadgen::logs::LogsError;
+use loggos_loadgen::logs::{LogsError, OWN_LOG_PREFIX};
 use loggos_loadgen::null;
 use loggos_loadgen::report::{
     BaselineReport, BatchingReport, ClusterReport, DURABILITY_FSYNC, DURABILITY_NULL,
@@ -128,6 +129,9 @@ fn measure_cluster(
         Target::Elsewhere(_) => args.credentials.load()?,
     };
     let client = knows_nodes.then(|| connect(&target.addresses(), &credentials)).transpose()?;
+    if let Some(client) = client.as_ref().filter(|_| !args.yes && reports.is_empty()) {
+        spare_used_log(client, &workloads[0])?;
+    }
     if let Some(client) = client.as_ref().filter(|_| args.local_tokens) {
         credentials.token = Some(create_token(client)?);
     }
@@ -140,10 +144,6 @@ fn measure_cluster(
         client
             .change_members(&steps, ChangeOptions::default(), |_, _| {})
             .map_err(CliError::usage)?;
-    }
-    if let Some(client) = client.as_ref().filter(|_| !args.target.is_empty() && reports.is_empty())
-    {
-        warn_of_used_log(client, &workloads[0]);
     }
     let mut workloads = workloads.to_vec();
     if let Some(client) = client.as_ref().filter(|_| args.connections.is_empty()) {
@@ -547,19 +547,16 @@ fn doubts(run: &RunResult, workload: &Workload) -> Vec<String> {
     [behind, stalled, error].into_iter().flatten().collect()
 }
 
-/// Warns if the load is about to add its records to a log that is in use.
-fn warn_of_used_log(client: &Client, workload: &Workload) {
-    let name = workload.log.as_deref().unwrap_or("default");
-    if workload.logs == 1
-        && workload.append_percent > 0
-        && let Ok(Some(log)) = client.find_log(name, loggos_client::ReadLevel::ReadIndex)
-        && log.tail > log.first
-    {
-        let (count, tail) = (log.tail - log.first, log.tail);
-        warning!(
-            "the load appends to the log {name:?}, which already holds {count} records, from \
-             position {tail} on; --log chooses another"
-        );
+/// Keeps the load out of a log that holds an application's records.
+fn spare_used_log(client: &Client, workload: &Workload) -> Result<(), CliError> {
+    let is_at_risk = |name: &&str| workload.append_percent > 0 && !name.starts_with(OWN_LOG_PREFIX);
+    let Some(name) = workload.log.as_deref().filter(is_at_risk) else { return Ok(()) };
+    match client.find_log(name, ReadLevel::ReadIndex).map_err(CliError::failed)? {
+        Some(log) if log.tail > 0 => {
+            let effect = format!("the load would be mixed with the records of the log {name:?}");
+            confirm::require(&effect, "--yes", false)
+        }
+        _ => Ok(()),
     }
 }
 

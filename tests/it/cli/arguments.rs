@@ -113,8 +113,8 @@ fn the_habits_of_other_tools_work() {
         ("loggos serve --config /dev/zero", 2, "over the limit"),
         (
             "loggos bench --target $LOGGOS_TARGET --rate 0.1k --duration 2 --warmup 0 --log a",
-            0,
-            "\"a\", which already holds 2 records",
+            3,
+            "records of the log \"a\"; add --yes",
         ),
     ] {
         assert_refused(&run(line), code, &[said]);

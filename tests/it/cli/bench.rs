@@ -190,6 +190,22 @@ fn without_descriptors_nobody_spins_and_connections_are_taken_afterwards() {
 }
 
 #[test]
+fn the_load_stays_out_of_an_applications_logs() {
+    let cluster = Cluster::start(1);
+    cluster.client().append(&["mine"]).unwrap();
+    let bench =
+        |flags: &str| cluster.command(&format!("bench --rate 100 {} {flags}", SHORT.join(" ")));
+    let tail = |log: &str| cluster.command(&format!("tail {log}")).unwrap().trim().to_owned();
+    bench("--json").unwrap();
+    bench("--log bench-0000").unwrap();
+    bench("--log default --append-percent 0").unwrap();
+    assert!(bench("--log default").unwrap_err().contains("--yes"));
+    assert!(tail("default") == "1" && tail("bench-0000") != "0");
+    bench("--log default --yes").unwrap();
+    assert_ne!(tail("default"), "1");
+}
+
+#[test]
 fn two_agents_load_a_cluster_and_make_one_report() {
     let cluster = Cluster::start(1);
     let agents = [Role::start("agent"), Role::start("agent")];

@@ -130,7 +130,7 @@ fn commands_work_through_a_witness_or_a_follower() {
     let bench = "bench --json --duration 3 --warmup 0 --connections 1 --inflight 1 --follow 1";
     let report: Value = serde_json::from_str(&through(&witness, bench).unwrap()).unwrap();
     assert!(
-        through(&proxies.listen[1], "tail").unwrap().trim().parse::<u64>().unwrap() > 1,
+        through(&proxies.listen[1], "tail bench-0000").unwrap().trim().parse::<u64>().unwrap() > 0,
         "{report}"
     );
 

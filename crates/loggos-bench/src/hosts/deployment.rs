@@ -22,7 +22,7 @@ pub struct Setup {
     pub groups: u16,
     /// How much of each node's log is preallocated.
     pub preallocate_bytes: u64,
-    /// The size limit of the default log, which keeps a long run from filling the disks.
+    /// The size limit of the load's first log, which keeps a long run from filling the disks.
     pub retention_bytes: Option<u64>,
     /// The number of nodes that must flush an append. `None` means a majority.
     pub accept_quorum: Option<usize>,
@@ -174,7 +174,7 @@ impl Deployment<'_> {
     fn configure(&self) -> Result<(), HostError> {
         self.ask(&["init", "--timeout=30"])?;
         if let Some(bytes) = self.setup.retention_bytes {
-            self.ask(&["log", "set", "default", &format!("--retention-bytes={bytes}")])?;
+            self.ask(&["log", "create", "bench-0000", &format!("--retention-bytes={bytes}")])?;
         }
         if let Some(size) = self.setup.accept_quorum {
             self.ask(&["cluster", "set", &format!("--accept-quorum={size}")])?;

@@ -100,7 +100,7 @@ def latency(args):
     with DefaultCluster("--busy-poll=0") as cluster:
         def bench(*flags):
             target = "--target=" + ",".join(cluster.native.values())
-            report = json.loads(run(cluster.program, "bench", target, "--log=other", "--warmup=1", "--json", *flags).stdout)
+            report = json.loads(run(cluster.program, "bench", target, "--warmup=1", "--json", *flags).stdout)
             return report["appends"]["per_s"], report["appends"]["latency_us"]["p99"]
 
         cluster.topic(name="table")

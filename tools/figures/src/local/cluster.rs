@@ -162,6 +162,12 @@ impl Cluster {
         self.begin("status --json")?.json()
     }
 
+    /// Starts `loggos bench` on the log `default`, unless the flags ask for several logs.
+    pub fn begin_load(&self, flags: &str) -> Result<Job, Error> {
+        let log = if flags.contains("--logs") { "" } else { "--log default --yes" };
+        self.begin(&format!("bench --json {flags} {log}"))
+    }
+
     /// The next position of the default log.
     pub fn tail(&self) -> Result<u64, Error> {
         self.begin("tail")?.json()

@@ -178,7 +178,7 @@ fn state(cluster: &mut Cluster, keys: u64, duration_s: f64) -> Result<(), Error>
 
 /// Measures commits while a retention trims the log, for which the replicas take checkpoints.
 fn commits(cluster: &Cluster, what: &str, duration_s: f64) -> Result<(), Error> {
-    cluster.ask(&format!("log set default --retention-bytes {} --timeout 60", 64 << 20))?;
+    cluster.ask(&format!("log create bench-0000 --retention-bytes {} --timeout 60", 64 << 20))?;
     let before = checkpoints(&cluster.log(1)?).count();
     let report: LoadReport =
         cluster.begin(&format!("bench --json --rate 20000 --duration {duration_s}"))?.json()?;

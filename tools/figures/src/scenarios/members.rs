@@ -68,7 +68,7 @@ struct Members {
 }
 
 fn start_load(cluster: &Cluster, seconds: f64, flags: &str) -> Result<Job, Error> {
-    cluster.begin(&format!("bench --json --warmup 0.1 --duration {seconds} {flags}"))
+    cluster.begin_load(&format!("--warmup 0.1 --duration {seconds} {flags}"))
 }
 
 impl Members {

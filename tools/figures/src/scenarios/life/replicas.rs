@@ -47,7 +47,7 @@ impl Replicas {
     }
 
     pub fn start_load(&self, seconds: f64, flags: &str) -> Result<Job, Error> {
-        self.cluster.begin(&format!("bench --json --warmup 0 --duration {seconds} {flags}"))
+        self.cluster.begin_load(&format!("--warmup 0 --duration {seconds} {flags}"))
     }
 
     pub fn load(&self, seconds: f64, flags: &str) -> Result<OperationsReport, Error> {

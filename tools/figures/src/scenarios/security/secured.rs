@@ -67,7 +67,8 @@ impl Secured {
     /// Starts a load with one second of warm-up.
     pub fn load(&self, flags: &str, token: &Path) -> Result<Job, Error> {
         let targets = self.cluster.targets().join(",");
-        let line = format!("bench --json --warmup 1 --target {targets} {flags}");
+        let log = "--log default --yes";
+        let line = format!("bench --json {log} --warmup 1 --target {targets} {flags}");
         self.cluster.loggos.start(&self.command_with(token, &line))
     }
 }
