@@ -1,23 +1,29 @@
 //! Runs a node inside your own process. `examples/embedded.rs` is a complete program.
 //!
-//! The node has the defaults of `loggos serve` and uses the same data directory. It has no TLS and
-//! no gateways, so keep it on loopback or a trusted network. Talk to it with `loggos-client`.
-//! It raises the process's limit on open files if necessary, and reports no free disk space.
+//! The node has the defaults of `loggos serve` and uses the same data directory. Beyond loopback,
+//! it needs TLS and a root token, or [`EmbeddedOptions::is_insecure`]. It has no gateways: talk to
+//! it with `loggos-client`. It raises the process's limit on open files if necessary, and reports
+//! no free disk space.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::{fmt, io};
 
-use loggos_base::NodeId;
+use loggos_base::{GroupId, NodeId};
 use loggos_io::tier::TierPort;
 use loggos_log::DataDir;
 use loggos_node::node::COMPACTION_SLACK_BYTES;
+use loggos_placement::agent::AgentOptions;
 use loggos_reactor::{Bind, FileBudget, Host, NodePlan, RunError, RunningNode};
-use loggos_stores::tier::TierThreads;
+use loggos_stores::tier::{Directories, TierThreads};
 use loggos_sys::shared::{DirectStorage, Waker, lock_data_dir};
 use loggos_sys::uring::host::require_real_disk;
+use loggos_tls::TlsFiles;
 
+use crate::cli::args::NodeSecurityArgs;
+use crate::cli::exposure::InsecureArgs;
 use crate::cli::node::listen::ListenAddress;
+use crate::cli::node::security::NodeSecurity;
 use crate::cli::node::{backend, bootstrap, format, resources};
 use crate::cli::options::{
     FormatOptions, HELD_BYTES_DEFAULT, preallocate_bytes_default, segment_bytes_default,
@@ -44,6 +50,17 @@ pub struct EmbeddedOptions {
     pub memory_bytes: Option<u64>,
     /// How much log to preallocate while idle. The default is up to 1 GiB.
     pub preallocate_bytes: Option<u64>,
+    /// Requires TLS, with this authority and this node's certificate, as `loggos setup` writes
+    /// them.
+    pub tls: Option<TlsFiles>,
+    /// Requires access tokens, with the root tokens in this file.
+    pub root_token_file: Option<PathBuf>,
+    /// Allows an address beyond loopback without TLS or tokens, so that anyone on the network has
+    /// full access. So does `LOGGOS_INSECURE=1` in the environment.
+    pub is_insecure: bool,
+    /// The absolute paths below which a tier may be. If there are none, a node on loopback accepts
+    /// any directory, and any other node none.
+    pub tier_dirs: Vec<PathBuf>,
 }
 
 impl EmbeddedOptions {
@@ -58,6 +75,23 @@ impl EmbeddedOptions {
             listen: None,
             memory_bytes: None,
             preallocate_bytes: None,
+            tls: None,
+            root_token_file: None,
+            is_insecure: false,
+            tier_dirs: Vec::new(),
+        }
+    }
+
+    fn security(&self) -> NodeSecurityArgs {
+        let (tls_cert, tls_key) = self.tls.as_ref().and_then(|files| files.own.clone()).unzip();
+        NodeSecurityArgs {
+            tls_ca: self.tls.as_ref().map(|files| files.ca.clone()),
+            tls_cert,
+            tls_key,
+            root_token_file: self.root_token_file.clone(),
+            insecure: InsecureArgs { insecure: self.is_insecure },
+            tier_dir: self.tier_dirs.clone(),
+            ..NodeSecurityArgs::default()
         }
     }
 
@@ -83,12 +117,18 @@ impl EmbeddedOptions {
         let mut storage = DirectStorage::new(&self.data).map_err(RunError::setup)?;
         let identity = DataDir::open(&mut storage).map_err(RunError::setup)?;
         let io = backend::choose(None, |why| tracing::warn!("{why}"));
-        let node = identity.node;
+        let own = self.listen.map_or_else(|| identity.address().to_owned(), |at| at.to_string());
+        let listen = ListenAddress::fixed(&own).map_err(RunError::setup)?;
+        let member = (identity.cluster.as_str(), identity.node);
+        let security = NodeSecurity::load(&self.security(), member, listen.exposed());
+        let security = security.map_err(RunError::setup)?;
+        let client = security.credentials().client_options();
         Ok(NodePlan {
             pipes: Default::default(),
             data: self.data.clone(),
             group_connections_max: FileBudget::claim(&identity, 0)?.connections_per_group(0),
             gateway_files: 0,
+            tls: security.tls(GroupId(0), identity.group_count),
             identity,
             lock,
             io,
@@ -100,35 +140,27 @@ impl EmbeddedOptions {
                 .unwrap_or(preallocate_bytes_default(free_bytes, 1)),
             held_bytes: HELD_BYTES_DEFAULT,
             compaction_slack_bytes: COMPACTION_SLACK_BYTES,
-            access: Default::default(),
-            tls: None,
+            access: security.access(),
             addresses: Vec::new(),
-            agent: Default::default(),
+            agent: AgentOptions { client, ..AgentOptions::default() },
             resources: resources::reporter(io),
-            host: Box::new(Embedder { node, listen: self.listen }),
+            host: Box::new(Embedder { listen, tier_directories: security.tier_directories() }),
         })
     }
 }
 
 struct Embedder {
-    node: NodeId,
-    listen: Option<SocketAddr>,
+    listen: ListenAddress,
+    tier_directories: Directories,
 }
 
 impl Host for Embedder {
-    fn listen(
-        &self,
-        members: &[(NodeId, String)],
-        bind: &mut Bind<'_>,
-    ) -> Result<SocketAddr, RunError> {
-        let own = members.iter().find(|(id, _)| *id == self.node);
-        let wanted = self.listen.map(|address| address.to_string());
-        let wanted = wanted.or(own.map(|(_, address)| address.clone())).unwrap_or_default();
-        ListenAddress::fixed(&wanted).and_then(|at| at.start(bind)).map_err(RunError::setup)
+    fn listen(&self, _: &[(NodeId, String)], bind: &mut Bind<'_>) -> Result<SocketAddr, RunError> {
+        self.listen.start(bind).map_err(RunError::setup)
     }
 
     fn tier_port(&self, cache_bytes: usize, waker: Waker) -> Box<dyn TierPort> {
-        Box::new(TierThreads::new(cache_bytes, waker))
+        Box::new(TierThreads::new(cache_bytes, self.tier_directories.clone(), waker))
     }
 }
 
@@ -143,7 +175,8 @@ impl EmbeddedNode {
     /// then be founded once, as with `loggos init`.
     ///
     /// # Errors
-    /// When the options are invalid, the directory or the port is in use, or the log is damaged.
+    /// When the options are invalid or would let strangers in, the directory or the port is in use,
+    /// or the log is damaged.
     pub fn start(options: &EmbeddedOptions) -> io::Result<EmbeddedNode> {
         let plan = options.plan().map_err(io::Error::other)?;
         // The other groups of a new cluster open only once it is founded.

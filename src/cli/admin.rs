@@ -8,6 +8,7 @@ pub(crate) mod members;
 pub(crate) mod membership;
 pub(crate) mod migrate;
 pub(crate) mod placement;
+pub(crate) mod setup;
 pub(crate) mod status;
 pub(crate) mod tier;
 pub(crate) mod tokens;

@@ -25,6 +25,7 @@ mod profile;
 #[cfg(all(test, feature = "sim"))]
 mod reference;
 mod security;
+mod setup;
 #[cfg(feature = "sim")]
 mod sim;
 mod target;
@@ -32,6 +33,7 @@ mod tier;
 mod time_of_day;
 mod units;
 
+pub(super) use super::exposure::InsecureArgs;
 pub(super) use super::kafka_port::KafkaPortArgs;
 pub(super) use backup::{BackupArgs, RestoreArgs};
 pub(super) use bench::{AgentArgs, BenchArgs, BenchRole, JanitorArgs, ListenArgs, ReportArgs};
@@ -57,10 +59,11 @@ pub(super) use placement::{
     DrainArgs, GroupCommand, HostCommand, MapArgs, MoveArgs, PlacementSettingsArgs,
 };
 pub(super) use profile::{ProfileCommand, SetProfileArgs};
+pub(crate) use security::NodeSecurityArgs;
 pub(super) use security::{
-    AuditArgs, CertCommand, CreateTokenArgs, EditTokenArgs, GatewayArgs, IssueArgs,
-    NodeSecurityArgs, TokenCommand,
+    AuditArgs, CertCommand, CreateTokenArgs, EditTokenArgs, GatewayArgs, IssueArgs, TokenCommand,
 };
+pub(super) use setup::SetupArgs;
 #[cfg(feature = "sim")]
 pub(super) use sim::SimArgs;
 pub(super) use tier::{TierArgs, TierCommand, TierSettingsArgs};
@@ -108,6 +111,8 @@ pub(super) enum Command {
     Dev(DevArgs),
     /// Benchmarks an embedded cluster, or the running cluster at --target
     Bench(Box<BenchArgs>),
+    /// Writes the settings and credentials of a secure cluster, in a folder for each host
+    Setup(SetupArgs),
     /// Creates a node's data directory
     Format(FormatArgs),
     /// Founds a cluster once all of its members are running; safe to repeat

@@ -15,7 +15,8 @@ use crate::cli::node::settings::variable_of;
 
 const CREDENTIALS: [&str; 4] = ["tls_ca", "tls_cert", "tls_key", "token_file"];
 /// Environment variables that are read independently of a command's flags.
-const VARIABLES: [&str; 4] = ["LOGGOS_LOG", "LOGGOS_PROFILE", "LOGGOS_TARGET", "LOGGOS_TOKEN"];
+const VARIABLES: [&str; 5] =
+    ["LOGGOS_INSECURE", "LOGGOS_LOG", "LOGGOS_PROFILE", "LOGGOS_TARGET", "LOGGOS_TOKEN"];
 /// From 1973 to 5138. A present time in seconds or microseconds is outside this range.
 const PLAUSIBLE_MS: Range<u64> = 100_000_000_000..100_000_000_000_000;
 

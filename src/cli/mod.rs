@@ -8,9 +8,10 @@ mod stderr;
 
 mod addresses;
 mod admin;
-mod args;
+pub(crate) mod args;
 mod client;
 pub(crate) mod error;
+pub(crate) mod exposure;
 mod kafka_port;
 mod lints;
 mod logging;
@@ -114,6 +115,7 @@ fn run(command: Command, settings: &str) -> Result<ExitCode, CliError> {
         Command::Kv(command) => client::keys::run(&command),
         Command::Bench(args) => tools::bench::run(&args),
         Command::Dev(args) => node::dev::run(&args),
+        Command::Setup(args) => admin::setup::run(&args),
         Command::Format(args) => node::format::run(args),
         Command::Member(args) => admin::membership::run(&args.command),
         Command::Cluster(args) => admin::membership::run_cluster(&args.command),

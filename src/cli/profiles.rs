@@ -8,9 +8,9 @@ use std::ffi::OsString;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use clap::CommandFactory;
+use clap::{Args, CommandFactory, FromArgMatches};
 
-use super::args::{Cli, Invocation, ProfileCommand, SetProfileArgs};
+use super::args::{Cli, Invocation, ProfileCommand, SetProfileArgs, TargetArgs};
 use super::error::CliError;
 use super::output::Output;
 use super::text_file;
@@ -60,6 +60,25 @@ fn read(path: &Path) -> Result<Profile, CliError> {
     }
 }
 
+/// Fails if the profile exists. Replacing it would send its commands to another cluster.
+pub(super) fn require_unused(name: &str) -> Result<(), CliError> {
+    if path_of(name)?.exists() {
+        return Err(CliError::usage(format!(
+            "the profile {name:?} exists: choose another name, or use `loggos profile delete`"
+        )));
+    }
+    Ok(())
+}
+
+/// The target and the credentials of a profile.
+pub(super) fn target(name: &str) -> Result<TargetArgs, CliError> {
+    let flags =
+        read(&existing(name)?)?.into_iter().map(|(long, value)| format!("--{long}={value}"));
+    let command = TargetArgs::augment_args(clap::Command::new("profile").no_binary_name(true));
+    let parsed = command.try_get_matches_from(flags);
+    parsed.and_then(|matches| TargetArgs::from_arg_matches(&matches)).map_err(CliError::usage)
+}
+
 /// Adds the flags of the profile that `line` names, or else of the `default` one.
 pub(super) fn expand(
     mut line: Vec<OsString>,
@@ -99,7 +118,7 @@ pub(super) fn run(command: &ProfileCommand) -> Result<(), CliError> {
     }
 }
 
-fn set(args: &SetProfileArgs) -> Result<(), CliError> {
+pub(super) fn set(args: &SetProfileArgs) -> Result<(), CliError> {
     let path = path_of(&args.name)?;
     let mut profile = if path.exists() { read(&path)? } else { Profile::new() };
     if !args.target.is_empty() {

@@ -15,5 +15,6 @@ mod migrate;
 mod outputs;
 mod recover;
 mod service;
+mod setup;
 mod tutorial;
 mod without_io_uring;

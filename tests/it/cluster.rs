@@ -28,6 +28,7 @@ mod space;
 mod spanning_runs;
 mod spread_logs;
 mod stored_data;
+mod strangers;
 pub(crate) mod tier;
 mod transactions;
 mod trims;

@@ -19,9 +19,10 @@ mod settings;
 mod tier;
 mod turns;
 
-use std::fs::File;
+use std::fs::{File, Permissions};
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
 use std::sync::Arc;
@@ -166,10 +167,14 @@ pub(crate) fn handshake(address: &str, group: u16) -> (TcpStream, Result<Welcome
     (stream, answer.expect("the loop ends with one"))
 }
 
-/// A fresh folder on the disk that holds the build: a real one, unlike a /tmp in memory.
+/// A fresh private folder on the disk that holds the build: a real one, unlike a /tmp in memory.
 pub(crate) fn scratch_dir() -> tempfile::TempDir {
     turns::wait();
-    tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a scratch folder can be made")
+    let private = Permissions::from_mode(0o700);
+    tempfile::Builder::new()
+        .permissions(private)
+        .tempdir_in(env!("CARGO_TARGET_TMPDIR"))
+        .expect("a scratch folder can be made")
 }
 
 /// Ports that nobody listens on, each given out once by this process. The kernel takes none of
@@ -261,6 +266,7 @@ impl NodeProcess {
             Some(netns) => {
                 let mut ip = Command::new("ip");
                 ip.args(["netns", "exec", netns, env!("CARGO_BIN_EXE_loggos")]);
+                ip.env("LOGGOS_INSECURE", "1");
                 ip
             }
         }

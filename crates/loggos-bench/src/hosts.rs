@@ -5,6 +5,7 @@
 //! removes their directory.
 
 mod connection;
+mod credentials;
 mod deployment;
 mod host;
 mod session;

@@ -29,7 +29,7 @@ pub enum Validity {
 pub struct Credential {
     /// The access token, which determines the client's permissions and quota.
     pub token: Token,
-    /// The secret that the client presented, or `None` if the gateway requires no token.
+    /// The secret that the client presented, or `None` for an anonymous client.
     secret: Option<Secret>,
     /// The token's usage at this gateway.
     pub meters: Meters,
@@ -44,12 +44,14 @@ impl Credential {
     /// Returns the gateway's client options with this credential's secret in place of its own, so
     /// that the nodes enforce this token's permissions and quota.
     pub fn client_options(&self, gateway: &ClientOptions) -> ClientOptions {
-        let secrets = self.secret.as_ref().zip(gateway.token.as_ref());
-        let token = secrets.map(|(secret, own)| secret.vouched_by(own));
-        ClientOptions { token, ..gateway.clone() }
+        let vouched = |secret: &Secret| match &gateway.token {
+            Some(own) => secret.vouched_by(own),
+            None => secret.clone(),
+        };
+        ClientOptions { token: self.secret.as_ref().map(vouched), ..gateway.clone() }
     }
 
-    /// The secret that the client presented, unless the gateway requires no token.
+    /// The secret that the client presented, unless it is anonymous.
     pub fn secret(&self) -> Option<&Secret> {
         self.secret.as_ref()
     }

@@ -3,6 +3,7 @@
 pub(crate) mod activity;
 pub(crate) mod connection;
 pub(crate) mod cors;
+mod exposure;
 pub(crate) mod https;
 pub(crate) mod refusals;
 pub(crate) mod replacement;

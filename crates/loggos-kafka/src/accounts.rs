@@ -145,7 +145,7 @@ impl Account {
 #[derive(Debug)]
 pub(crate) struct Accounts {
     client: Client,
-    /// The account of all clients, if the gateway requires no token.
+    /// The account of all anonymous clients, if the gateway requires no token.
     open: Option<Arc<Account>>,
     /// By the hash of the secret, so that logins by PLAIN and by SCRAM share their quotas.
     by_hash: Mutex<HashMap<[u8; 32], Arc<Account>>>,
@@ -176,12 +176,15 @@ impl Accounts {
         Ok(record.and_then(|it| Some((Secret::of_hash(it.stored.hash), *it.verifiers?))))
     }
 
-    /// Returns the account that `secret` gives access to, if any.
+    /// Returns the account that `secret` gives access to, if any. A gateway that requires no token
+    /// ignores certificates, but still checks a password.
     pub(crate) async fn find(
         &self,
         secret: Option<Secret>,
     ) -> Result<Option<Arc<Account>>, ClientError> {
-        let (None, Some(secret)) = (&self.open, secret) else { return Ok(self.open.clone()) };
+        let counts =
+            |secret: &Secret| self.open.is_none() || secret.certificate_subject().is_none();
+        let Some(secret) = secret.filter(counts) else { return Ok(self.open.clone()) };
         let Some(token) = self.lookups.token_of(&self.client, &secret, true).await? else {
             sleep(REFUSAL_DELAY).await;
             return Ok(None);

@@ -7,18 +7,21 @@
 //! counts and histograms exactly as it does local ones.
 //!
 //! An agent authenticates to the cluster with its own access token, and serves only coordinators
-//! that prove they have the same one. This protocol is unencrypted and never carries the token. All
-//! input is bounded and validated, and invalid input produces an [`AgentError`].
+//! that prove they have the same one. The protocol never carries the token, and uses TLS if the
+//! agent has a certificate. All input is bounded and validated, and invalid input produces an
+//! [`AgentError`].
 //!
 //! ```text
 //! coordinator                         agent
-//!   Hello { version }          ─►     Challenge { nonce }                 (if it has a token)
+//!   Hello { version }          ─►     StartTls                            (with a certificate)
+//!                                     Challenge { nonce }                 (if it has a token)
 //!   Proof { tag }              ─►     Welcome { version, build, cpus }    (or Refused)
 //!   Run { workload, … }        ─►     Ready { workers }                   (or Failed)
 //!   Start { delay_us }         ─►     Interval, each second of each worker …
 //!                                     Done { … }                          (or Failed)
 //! ```
 
+mod channel;
 mod coordinator;
 mod frame;
 mod serve;
@@ -43,7 +46,7 @@ use super::workload::Workload;
 use loggos_base::Secret;
 
 /// The version of the agent protocol, which must match on both ends.
-pub(crate) const VERSION: u32 = 2;
+pub(crate) const VERSION: u32 = 3;
 pub(crate) const AGENTS_MAX: usize = 64;
 /// The timeout for connecting, and for receiving each handshake message.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
@@ -144,6 +147,7 @@ pub enum FrameError {
 #[serde(tag = "say", rename_all = "kebab-case", deny_unknown_fields)]
 enum Message {
     Hello { version: u32 },
+    StartTls,
     Challenge { nonce: String },
     Proof { tag: Vec<u8> },
     Welcome { version: u32, build: String, cpus: usize },

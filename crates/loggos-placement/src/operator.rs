@@ -38,7 +38,7 @@ pub async fn turn_on(client: &Client, settings: Settings) -> Result<ClusterMap, 
         return Ok(map);
     }
     let status = client.status().await?;
-    if status.security.requires_token && !client.has_root_token().await {
+    if !client.may_use_control_group(status.security.requires_token).await {
         let text = "turning placement on needs the root token".to_owned();
         return Err(ClientError::Server { code: ErrorCode::Denied, text });
     }

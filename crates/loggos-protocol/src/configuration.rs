@@ -11,6 +11,9 @@
 //!                member count u8, members, count of removed nodes u16, each u16
 //! member         node u16, incarnation u128, votes u8, is a witness u8, address text
 //! ```
+//!
+//! No node has the id 0, so a removed node 0 stands for [`Configuration::requires_tokens`]. Every
+//! version replicates it unchanged, so the rule needs no feature level.
 
 use crate::error::WireError;
 use crate::fields::{FieldReader, FieldWriter};
@@ -33,6 +36,8 @@ pub const FEATURE_LEVEL_MAX: u16 = 9;
 /// The maximum length of the list of removed nodes. Once it is full, every unused id below the
 /// first entry also counts as removed.
 const REMOVED_MAX: usize = 256;
+/// The entry in the encoded list of removed nodes that stands for the token requirement.
+const TOKENS_MARK: NodeId = NodeId(0);
 
 /// One member of a [`Configuration`].
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -115,6 +120,8 @@ pub struct Configuration {
     pub lease_ms: Option<u8>,
     /// Former members, sorted by id; see [`Configuration::has_removed`].
     pub removed: Vec<NodeId>,
+    /// Whether every client needs an access token, whatever the flags of the node that serves it.
+    pub requires_tokens: bool,
 }
 
 impl Configuration {
@@ -154,7 +161,7 @@ impl Configuration {
 
     /// Whether this id is retired and can never be used by a member again.
     pub fn has_removed(&self, node: NodeId) -> bool {
-        let is_below_list = self.removed.len() == REMOVED_MAX && node < self.removed[0];
+        let is_below_list = self.removed.len() >= REMOVED_MAX - 1 && node < self.removed[0];
         self.member(node).is_none() && (is_below_list || self.removed.contains(&node))
     }
 
@@ -164,7 +171,17 @@ impl Configuration {
         if let Err(at) = self.removed.binary_search(&node) {
             self.removed.insert(at, node);
         }
-        if self.removed.len() > REMOVED_MAX {
+        self.limit_removed();
+    }
+
+    /// Turns the token requirement on or off.
+    pub fn set_requires_tokens(&mut self, requires_tokens: bool) {
+        self.requires_tokens = requires_tokens;
+        self.limit_removed();
+    }
+
+    fn limit_removed(&mut self) {
+        if self.removed.len() + usize::from(self.requires_tokens) > REMOVED_MAX {
             self.removed.remove(0);
         }
     }
@@ -184,8 +201,9 @@ impl Configuration {
         out.put_u8(self.lease_ms.unwrap_or(u8::MAX));
         out.put_u8(self.members.len() as u8);
         self.members.iter().for_each(|member| member.write(&mut out));
-        out.put_u16(self.removed.len() as u16);
-        self.removed.iter().for_each(|node| out.put_u16(node.0));
+        let mark = self.requires_tokens.then_some(TOKENS_MARK);
+        out.put_u16(self.removed.len() as u16 + u16::from(self.requires_tokens));
+        mark.iter().chain(&self.removed).for_each(|node| out.put_u16(node.0));
         out
     }
 
@@ -198,7 +216,7 @@ impl Configuration {
         let members = (0..fields.u8().ok()?).map(|_| Member::read(fields).ok());
         let members: Vec<Member> = members.collect::<Option<_>>()?;
         let removed = (0..fields.u16().ok()?).map(|_| fields.u16().ok().map(NodeId));
-        let removed: Vec<NodeId> = removed.collect::<Option<_>>()?;
+        let mut removed: Vec<NodeId> = removed.collect::<Option<_>>()?;
         let is_valid = fields.end().is_ok()
             && (1..u32::MAX).contains(&epoch.0)
             && members.len() <= MEMBERS_MAX
@@ -206,6 +224,8 @@ impl Configuration {
             && members.iter().any(Member::may_lead)
             && removed.len() <= REMOVED_MAX
             && removed.is_sorted_by(|a, b| a < b);
+        let requires_tokens = removed.first() == Some(&TOKENS_MARK);
+        removed.retain(|node| *node != TOKENS_MARK);
         is_valid.then_some(Configuration {
             epoch,
             feature_level,
@@ -213,6 +233,7 @@ impl Configuration {
             accept_quorum_wanted,
             lease_ms,
             removed,
+            requires_tokens,
         })
     }
 }
@@ -355,6 +376,20 @@ mod tests {
         assert_eq!(bytes.len(), Configuration::BYTES_MAX);
         assert!((0..bytes.len()).all(|end| Configuration::decode(&bytes[..end]).is_none()));
         assert_eq!(Configuration::decode(&bytes), Some(largest));
+    }
+
+    #[test]
+    fn token_requirement_fits_beside_any_number_of_removed_ids() {
+        for end in [100, 101, 355, 356, 1000] {
+            let mut closed = voters(MEMBERS_MAX);
+            (100..end).for_each(|node| closed.remove(NodeId(node)));
+            for requires_tokens in [true, false] {
+                closed.set_requires_tokens(requires_tokens);
+                assert!(closed.encode().len() <= Configuration::BYTES_MAX);
+                assert_eq!(Configuration::decode(&closed.encode()).as_ref(), Some(&closed));
+                assert!((100..end).all(|node| closed.has_removed(NodeId(node))));
+            }
+        }
     }
 
     #[test]

@@ -37,6 +37,7 @@ const SHIELDED_PREFIXES: [&str; 2] = ["s2/", "loggos/kafka/"];
 const CERTIFICATE_PREFIX: &str = "certificate ";
 /// Like [`CERTIFICATE_PREFIX`], for a secret that stands for the hash of another.
 const HASH_PREFIX: &str = "hash ";
+const RANDOM_PREFIX: &str = "loggos_";
 
 /// The secret that a client presents to authenticate with a token. `Debug` does not print it.
 #[derive(Clone, Eq)]
@@ -61,7 +62,12 @@ impl Secret {
 
     /// Creates a secret from random bytes. Its prefix lets scanners detect leaked secrets.
     pub fn of_random(bytes: [u8; 32]) -> Secret {
-        Secret(with_hex("loggos_", bytes))
+        Secret(with_hex(RANDOM_PREFIX, bytes))
+    }
+
+    /// Whether this begins like the secrets that Loggos generates.
+    pub fn looks_generated(&self) -> bool {
+        self.0.starts_with(RANDOM_PREFIX)
     }
 
     /// Stands in for the secret of a token that is bound to a certificate's subject. Anybody can

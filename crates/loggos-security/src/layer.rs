@@ -30,13 +30,14 @@ const HANDSHAKE_INTERVAL: Duration = Duration::from_millis(1);
 const HANDSHAKE_BURST: u32 = 64;
 
 /// The stages of migrating a cluster to TLS. Nodes in adjacent modes can communicate.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
 pub enum TlsMode {
     /// Accept both TLS and plaintext; connect to members in plaintext
     Allow,
     /// Accept both TLS and plaintext; connect to members with TLS
     Prefer,
     /// Use only TLS, for incoming and outgoing connections
+    #[default]
     Require,
 }
 

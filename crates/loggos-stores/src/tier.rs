@@ -2,6 +2,7 @@
 
 #[cfg(feature = "object-storage")]
 mod bucket;
+mod directories;
 mod folder;
 mod threads;
 
@@ -11,6 +12,7 @@ use std::time::Duration;
 
 use loggos_tier::{Environment, Pending, Store};
 
+pub use directories::Directories;
 pub use threads::TierThreads;
 
 /// The object that marks a store as a tier.

@@ -21,9 +21,7 @@ const VALID_FROM_MS_MAX: u64 = 221_845_392_000_000;
 pub(crate) fn run(command: &CertCommand) -> Result<(), CliError> {
     match command {
         CertCommand::Ca { cluster, dir, days } => {
-            if !is_plain_name(cluster) {
-                return Err(CliError::usage(OptionsError::ClusterName(cluster.clone())));
-            }
+            check_cluster_name(cluster)?;
             if let Some(old) =
                 ["ca.pem", "ca.key"].map(|name| dir.join(name)).iter().find(|of| of.exists())
             {
@@ -32,9 +30,7 @@ pub(crate) fn run(command: &CertCommand) -> Result<(), CliError> {
                     old.display()
                 )));
             }
-            let authority = Authority::generate(cluster, KeyKind::EcdsaP256);
-            let issued = authority.and_then(|own| own.certificate(Validity::days(*days, None)));
-            write(&issued.map_err(CliError::failed)?, dir, "ca")
+            write(&new_authority(cluster, *days)?, dir, "ca")
         }
         CertCommand::Node { node, issue: args } => {
             issue(Role::Node(NodeId(*node)), &format!("node-{node}"), args)
@@ -48,9 +44,19 @@ pub(crate) fn run(command: &CertCommand) -> Result<(), CliError> {
     }
 }
 
-fn issue(role: Role, name: &str, args: &IssueArgs) -> Result<(), CliError> {
-    let ca = args.dir.join("ca.pem");
-    let files = TlsFiles { ca: ca.clone(), own: Some((ca, args.dir.join("ca.key"))) };
+pub(super) fn check_cluster_name(name: &str) -> Result<(), CliError> {
+    let invalid = || CliError::usage(OptionsError::ClusterName(name.to_owned()));
+    is_plain_name(name).then_some(()).ok_or_else(invalid)
+}
+
+pub(super) fn new_authority(cluster: &str, days: u16) -> Result<Issued, CliError> {
+    let authority = Authority::generate(cluster, KeyKind::EcdsaP256);
+    authority.and_then(|own| own.certificate(Validity::days(days, None))).map_err(CliError::failed)
+}
+
+pub(super) fn load_authority(dir: &Path) -> Result<Authority, CliError> {
+    let ca = dir.join("ca.pem");
+    let files = TlsFiles { ca: ca.clone(), own: Some((ca, dir.join("ca.key"))) };
     let wrong =
         |why: String| CliError::usage(format!("{why}; `loggos cert ca` creates an authority"));
     let pem = files.read().map_err(|error| wrong(error.to_string()))?;
@@ -61,7 +67,11 @@ fn issue(role: Role, name: &str, args: &IssueArgs) -> Result<(), CliError> {
         own.ok_or_else(|| wrong(format!("{} does not name a cluster", files.ca.display())))?;
     let key = pem.own.map(|(_, key)| key).unwrap_or_default();
     let authority = Authority::of_key(&own.cluster, &String::from_utf8_lossy(&key));
-    let authority = authority.map_err(|error| wrong(error.to_string()))?;
+    authority.map_err(|error| wrong(error.to_string()))
+}
+
+fn issue(role: Role, name: &str, args: &IssueArgs) -> Result<(), CliError> {
+    let authority = load_authority(&args.dir)?;
     let from_ms = args.valid_from.map(|time| time.to_ms(now_ms()).min(VALID_FROM_MS_MAX));
     let validity =
         Validity::days(args.days, from_ms.map(|ms| UNIX_EPOCH + Duration::from_millis(ms)));

@@ -109,7 +109,7 @@ fn create(output: &mut Output, args: &CreateTokenArgs) -> Result<(), CliError> {
         note!("loggos: the subject of a certificate from `loggos cert client` is just {name:?}");
     }
     if client.status().is_ok_and(|status| !status.security.requires_token) {
-        note!("loggos: the cluster does not require tokens until it runs with --root-token-file");
+        note!("loggos: this cluster also serves clients without a token; see docs/security.md");
     }
     if args.json {
         let mut object = json!(token);

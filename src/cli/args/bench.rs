@@ -282,6 +282,8 @@ pub(crate) struct ListenArgs {
     /// The address to listen on, printed at startup; port 0 picks a free port
     #[arg(long, value_name = "HOST:PORT", value_parser = listen_address)]
     pub listen: String,
+    #[command(flatten)]
+    pub insecure: super::InsecureArgs,
     /// Exit when the parent process with this id exits
     #[arg(long, value_name = "PID", hide = true)]
     pub exit_with_parent: Option<u32>,

@@ -60,6 +60,10 @@ pub(crate) struct HostsArgs {
     /// Keep the runs in --results, and measure only the missing ones
     #[arg(long, help_heading = HEADING, requires = "hosts")]
     pub resume: bool,
+    /// Run the nodes without TLS and access tokens, so that anyone on the network can use them
+    /// [default: new credentials for each run]
+    #[arg(long, help_heading = HEADING, requires = "hosts")]
+    pub insecure: bool,
     #[arg(skip)]
     pub load_flags: Vec<String>,
 }

@@ -43,6 +43,8 @@ pub(crate) struct DevArgs {
     /// Do not serve Kafka's protocol [default: serve it from 127.0.0.1:9092, if the ports are free]
     #[arg(long, conflicts_with = "kafka")]
     pub no_kafka: bool,
+    #[command(flatten)]
+    pub insecure: super::InsecureArgs,
 }
 
 /// Kafka's port is open by default here, so its other flags do not need `--kafka`.

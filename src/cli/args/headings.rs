@@ -7,7 +7,7 @@ const HEADINGS: [(&str, &[&str]); 6] = [
         "Commands for records and keys",
         &["append", "read", "tail", "log", "trim", "transactions", "kafka", "kv", "lock", "elect"],
     ),
-    ("Commands to run a cluster", &["dev", "format", "serve", "init", "gateway"]),
+    ("Commands to run a cluster", &["dev", "setup", "format", "serve", "init", "gateway"]),
     (
         "Commands to operate it",
         &["status", "member", "host", "group", "cluster", "transfer-leader", "tier"],

@@ -126,8 +126,8 @@ fn scrub_days(text: &str) -> Result<f64, String> {
 }
 
 const SERVE_EXAMPLES: &str = "Examples:
-  loggos serve --data /var/lib/loggos
-  loggos serve --data /var/lib/loggos --join 10.0.0.1:7400 --listen 10.0.0.4:7400 --zone b
+  loggos serve --config node-1/loggos.toml             a folder from `loggos setup`
+  loggos serve --data /var/lib/loggos --insecure       on a network that you trust
   LOGGOS_HTTP=127.0.0.1:8080 loggos serve --config /etc/loggos/loggos.toml --check";
 
 /// The flags of `loggos serve`.
@@ -219,15 +219,15 @@ pub(crate) struct ServeArgs {
     #[arg(long, value_name = "N")]
     pub priority: Option<u8>,
     /// Ask the cluster to add this node as a voter, learner or witness, like `member add`. The node
-    /// must have been created with `format --join`. Meant for orchestrators, and safe to pass at
-    /// every start [default: wait to be added]
+    /// needs --join, or a directory from `format --join`. Safe to pass at every start
+    /// [default: wait to be added]
     #[arg(long, value_name = "ROLE", value_parser = role)]
     pub join_as: Option<MemberRole>,
     /// With --join-as: replace this member, like `member replace`
     #[arg(long, value_name = "N", requires = "join_as")]
     pub replaces: Option<u16>,
-    /// If --data is missing or empty, join the cluster at these addresses, which must have
-    /// placement on. Safe to pass at every start. With access tokens, it needs --root-token-file
+    /// If --data is missing or empty, join the cluster at these addresses. Without placement, add
+    /// --join-as. Safe to pass at every start. With access tokens, it needs --root-token-file
     #[arg(long, value_name = "HOST:PORT,…", value_delimiter = ',', value_parser = TargetParser)]
     pub join: Vec<HostPort>,
     /// With --join: the address at which other nodes reach this one [default: that of --listen]

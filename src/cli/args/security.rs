@@ -21,7 +21,7 @@ use crate::cli::admin::members::HostPort;
 const QUOTA_HEADING: &str = "Limits per access token, or per address without a token";
 
 /// What a node asks of those who connect.
-#[derive(Clone, Debug, PartialEq, Eq, Args)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Args)]
 pub(crate) struct NodeSecurityArgs {
     /// Use TLS 1.3 on every port, and trust the certificate authorities in this PEM file. The three
     /// files are reloaded when they change, and on SIGHUP [default: plain text]
@@ -45,16 +45,26 @@ pub(crate) struct NodeSecurityArgs {
     /// all permissions; create one with `loggos token generate` [default: no authentication]
     #[arg(long, help_heading = TLS_HEADING, value_name = "FILE")]
     pub root_token_file: Option<PathBuf>,
-    /// Do not start unless TLS and tokens are both required
+    /// Serve clients without a token as well, while tokens are turned on or off. A cluster that
+    /// requires tokens keeps doing so until every member has this flag
+    #[arg(long, help_heading = TLS_HEADING, requires = "root_token_file")]
+    pub allow_anonymous: bool,
+    /// Do not start unless TLS and tokens are both required, even on loopback
     #[arg(long, help_heading = TLS_HEADING)]
     pub require_auth: bool,
+    #[command(flatten)]
+    pub insecure: super::InsecureArgs,
+    /// Allow a tier in these directories, or below them [default: none, or any if the node listens
+    /// only on loopback]
+    #[arg(long, value_name = "DIR,…", value_delimiter = ',', value_parser = directory)]
+    pub tier_dir: Vec<PathBuf>,
     /// The limits for each address without a token, and the defaults for each token.
     #[command(flatten)]
     pub quota: QuotaArgs,
 }
 
 /// How much one token, or one address, may use of each group of a node.
-#[derive(Clone, Debug, PartialEq, Eq, Args)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Args)]
 pub(crate) struct QuotaArgs {
     /// Maximum concurrent connections to each group on a node [default: no limit]
     #[arg(long, help_heading = QUOTA_HEADING, value_name = "N",
@@ -72,6 +82,11 @@ pub(crate) struct QuotaArgs {
     #[arg(long, help_heading = QUOTA_HEADING, value_name = "BYTES",
           value_parser = |text: &str| amount(size(text)?.0))]
     pub limit_read_bytes_per_s: Option<u64>,
+}
+
+/// Also takes the URL that `cluster set --tier` takes.
+fn directory(text: &str) -> std::io::Result<PathBuf> {
+    std::path::absolute(text.trim().trim_start_matches("file://"))
 }
 
 fn amount(limit: Option<u64>) -> Result<u64, String> {
@@ -134,9 +149,11 @@ pub(crate) struct GatewayArgs {
     /// Reject clients that do not present a certificate for this cluster
     #[arg(long, conflicts_with = "allow_plain_http")]
     pub tls_verify_clients: bool,
-    /// Do not start unless HTTPS and tokens are both required
+    /// Do not start unless HTTPS and tokens are both required, even on loopback
     #[arg(long)]
     pub require_auth: bool,
+    #[command(flatten)]
+    pub insecure: super::InsecureArgs,
     /// The credentials for the cluster.
     #[command(flatten)]
     pub credentials: CredentialArgs,

@@ -13,10 +13,12 @@ use loggos_client::blocking::Client;
 use loggos_client::{ClientError, ClientOptions, ReadLevel};
 use loggos_sys::shared::lock_data_dir;
 use loggos_sys::uring::host::require_real_disk;
+use loggos_tls::Protection;
 
-use super::{bootstrap, format};
+use super::{bootstrap, format, gateway};
 use crate::cli::args::{DevArgs, KafkaPortArgs, TARGET_DEFAULT};
 use crate::cli::error::CliError;
+use crate::cli::options::GatewayAddresses;
 use crate::cli::output::Output;
 use crate::cli::process::watch_signals;
 use layout::Layout;
@@ -37,6 +39,9 @@ pub(crate) fn run(args: &DevArgs) -> Result<(), CliError> {
     if wanted.kafka.is_empty() && !args.no_kafka {
         wanted.kafka.push(KAFKA_DEFAULT.parse().expect("it is valid"));
     }
+    let exposed = gateway::exposed(&GatewayAddresses::new(None, None), &wanted)?;
+    let open = Protection { has_tls: false, has_tokens: false };
+    args.insecure.check(exposed, open, "give --kafka an address on loopback")?;
     let claim =
         (args.kafka == KafkaPortArgs::default() && !args.no_kafka).then(claim_kafka_default);
     let kafka = match kafka_ports(&wanted, &planned) {
@@ -54,7 +59,7 @@ pub(crate) fn run(args: &DevArgs) -> Result<(), CliError> {
     let mut layout = Layout::load(args)?;
     layout.save(data)?;
 
-    let mut nodes = Nodes::start(data, layout, &kafka)?;
+    let mut nodes = Nodes::start(data, layout, &kafka, args.insecure)?;
     if !wait_until_ready(&layout, &mut nodes, &stop)? {
         return Ok(());
     }

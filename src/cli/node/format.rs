@@ -7,6 +7,7 @@ use std::path::Path;
 
 use loggos_base::memory::BUFFER_BYTES_MAX;
 use loggos_base::{ClusterId, FEATURE_LEVEL_MAX, Founding, Incarnation, NodeId};
+use loggos_client::blocking::Client;
 use loggos_client::{ClientOptions, ReadLevel};
 use loggos_log::{DataDir, FormatRequest, Member};
 use loggos_node::wire::NodeStatus;
@@ -58,7 +59,13 @@ fn exists(folder: &Path) -> bool {
 /// Formats the directory of a founding member or of a joining node.
 pub(crate) fn run(args: FormatArgs) -> Result<(), CliError> {
     let Some(address) = &args.address else { return make_for_owner(&args.options()?, None) };
-    let (options, founding) = ask_cluster(&args, address)?;
+    let timeout = ClientOptions::default().operation_timeout;
+    let client =
+        connect(&TargetArgs { target: args.join, timeout, credentials: args.credentials })?;
+    let (mut options, founding) = ask_cluster(&client, &args.data, args.node.map(NodeId), address)?;
+    options.segment_bytes = args.segment_bytes.unwrap_or(options.segment_bytes);
+    options.preallocate_bytes = args.preallocate_bytes;
+    let options = options.validate().map_err(CliError::failed)?;
     make_for_owner(&options, Some(founding))?;
     let mut output = Output::stdout();
     output.set_effect(format!("node {} was formatted", options.node));
@@ -67,21 +74,20 @@ pub(crate) fn run(args: FormatArgs) -> Result<(), CliError> {
 }
 
 /// Fetches the settings that a new node must share with the running cluster.
-fn ask_cluster(
-    args: &FormatArgs,
+pub(super) fn ask_cluster(
+    client: &Client,
+    data: &Path,
+    node: Option<NodeId>,
     address: &HostPort,
 ) -> Result<(FormatOptions, Founding), CliError> {
-    let timeout = ClientOptions::default().operation_timeout;
-    let credentials = args.credentials.clone();
-    let client = connect(&TargetArgs { target: args.join.clone(), timeout, credentials })?;
-    if cached_map(&client).map_err(CliError::failed)?.is_some() {
+    if cached_map(client).map_err(CliError::failed)?.is_some() {
         return Err(CliError::failed(format!("placement is on, so {HOW_TO_JOIN}")));
     }
     // After a linearizable read the node knows the newest members.
     client.tail(ReadLevel::ReadIndex).map_err(CliError::failed)?;
     let status = client.status().map_err(CliError::failed)?;
     let unused = status.next_node.ok_or_else(|| CliError::failed("all node ids have been used"))?;
-    let node = args.node.unwrap_or(unused);
+    let node = node.map_or(unused, |node| node.0);
     if status.founders.contains_key(&node) || status.members.iter().any(|member| member.id == node)
     {
         return Err(CliError::usage(format!("the id {node} was used before: {unused} is free")));
@@ -92,13 +98,13 @@ fn ask_cluster(
         members.push(members::Member { node: NodeId(member.id), address });
     }
     let options = FormatOptions {
-        data: args.data.clone(),
+        data: data.to_owned(),
         cluster: status.cluster.clone(),
         node: NodeId(node),
         members: MemberList(members),
         groups: client.group_count().map_err(CliError::failed)?,
-        segment_bytes: args.segment_bytes.unwrap_or(status.segment_bytes),
-        preallocate_bytes: args.preallocate_bytes,
+        segment_bytes: status.segment_bytes,
+        preallocate_bytes: 0,
     };
     let founding = founding_of(&status)
         .ok_or_else(|| CliError::failed("the cluster did not report its founding configuration"))?;

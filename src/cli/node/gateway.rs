@@ -11,17 +11,19 @@ use loggos_gateway::{AllowedOrigin, Api, ExtraOptions, Gateway, GatewayOptions, 
 use loggos_kafka::KafkaGateway;
 use loggos_reactor::Pipes;
 use loggos_security::{Credentials, Reloader};
+use loggos_tls::Protection;
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
 use tracing::info;
 
 use super::kafka::KafkaPort;
 use super::listen::ListenAddress;
-use super::security::{NodeSecurity, check_exposure};
-use crate::cli::args::{GatewayArgs, KafkaPortArgs};
+use super::security::{NodeSecurity, check_exposure, check_private};
+use crate::cli::args::{GatewayArgs, InsecureArgs, KafkaPortArgs};
 use crate::cli::client::targets::look_up;
 use crate::cli::error::CliError;
-use crate::cli::options::GatewayAddresses;
+use crate::cli::exposure::is_loopback;
+use crate::cli::options::{GatewayAddresses, ServeOptions};
 
 /// How long startup waits for the targets' names to resolve before continuing anyway.
 const LOOK_UP_MAX: Duration = Duration::from_secs(5);
@@ -60,6 +62,9 @@ pub(crate) fn run(args: &GatewayArgs) -> Result<(), CliError> {
     if args.tls_verify_clients && !serves_https {
         return Err(CliError::usage("--tls-verify-clients needs --tls-cert"));
     }
+    if let Some((_, key)) = files.as_ref().and_then(|files| files.own.as_ref()) {
+        check_private(key, args.insecure)?;
+    }
     let reloader =
         files.map(|files| Reloader::start(files, None)).transpose().map_err(CliError::usage)?;
     let certificates = reloader.as_ref().map(|reloader| reloader.certificates().clone());
@@ -72,9 +77,13 @@ pub(crate) fn run(args: &GatewayArgs) -> Result<(), CliError> {
         cluster: args.cluster.clone(),
         token: args.credentials.token()?,
     };
-    let has = (serves_https && is_required, credentials.token.is_some());
+    let has = Protection {
+        has_tls: serves_https && is_required,
+        has_tokens: credentials.token.is_some(),
+    };
     let addresses = GatewayAddresses::new(args.http.clone(), args.etcd.clone());
-    check_exposure(exposed(&addresses, &args.kafka)?, has, args.require_auth)?;
+    let (flags, remedy) = ((args.require_auth, args.insecure), "use --tls-cert and --token-file");
+    check_exposure(exposed(&addresses, &args.kafka)?, has, flags, remedy)?;
     look_up(&args.target, LOOK_UP_MAX)?;
     let options = GatewayOptions {
         targets: args.target.iter().map(ToString::to_string).collect(),
@@ -82,7 +91,7 @@ pub(crate) fn run(args: &GatewayArgs) -> Result<(), CliError> {
         https,
         ..GatewayOptions::default()
     };
-    let extra = extra_options(args.compression, &args.http_allow_origin);
+    let extra = extra_options(args.compression, &args.http_allow_origin, args.insecure);
     let kafka = KafkaPort::bind(&args.kafka, None)?;
     let gateways = start(listen(&addresses)?, kafka, &options, &extra)?;
     for signal in signals.forever() {
@@ -97,8 +106,13 @@ pub(crate) fn run(args: &GatewayArgs) -> Result<(), CliError> {
     Ok(())
 }
 
-pub(crate) fn extra_options(compression: Compression, origins: &[AllowedOrigin]) -> ExtraOptions {
+pub(crate) fn extra_options(
+    compression: Compression,
+    origins: &[AllowedOrigin],
+    insecure: InsecureArgs,
+) -> ExtraOptions {
     let mut extra = ExtraOptions::default();
+    extra.is_insecure = insecure.is_set();
     extra.compression = compression;
     extra.allowed_origins = origins.to_vec();
     extra
@@ -108,17 +122,26 @@ fn client_options(credentials: &Credentials) -> ClientOptions {
     ClientOptions { cluster: credentials.cluster.clone(), ..credentials.client_options() }
 }
 
+/// Returns an address of the node or its gateways that is not on loopback, if there is one.
+pub(super) fn exposed_of_node(
+    options: &ServeOptions,
+    listen: &ListenAddress,
+) -> Result<Option<String>, CliError> {
+    let gateway = exposed(&options.gateways, &options.kafka)?;
+    Ok(listen.exposed().or(gateway))
+}
+
 /// Returns a gateway address that is not on loopback, if there is one.
 ///
 /// # Errors
 /// Exit 2 when it cannot be resolved.
-pub(crate) fn exposed(
+pub(super) fn exposed(
     gateways: &GatewayAddresses,
     kafka: &KafkaPortArgs,
 ) -> Result<Option<String>, CliError> {
     for at in gateways.0.iter().map(|(_, at)| at).chain(&kafka.kafka) {
         let addresses = at.resolve_all().map_err(CliError::usage)?;
-        if addresses.iter().any(|address| !address.ip().is_loopback()) {
+        if !addresses.iter().all(is_loopback) {
             return Ok(Some(at.to_string()));
         }
     }

@@ -1,5 +1,5 @@
-//! `serve --join`: registers a new node with a cluster that has placement on, and formats its
-//! directory.
+//! `serve --join`: formats the directory of a new node. With placement, it first registers the
+//! node. Without, `--join-as` adds the node once it runs.
 //!
 //! The identity file is written last. After an earlier crash, the next start registers again, and
 //! gets the same id because the map has never heard from the node at this address.
@@ -27,6 +27,7 @@ use super::{format, gateway};
 use crate::cli::admin::members::HostPort;
 use crate::cli::admin::placement;
 use crate::cli::args::NodeSecurityArgs;
+use crate::cli::client::targets::unreachable_targets;
 use crate::cli::error::CliError;
 use crate::cli::options::ServeOptions;
 
@@ -67,19 +68,21 @@ impl<'a> Joiner<'a> {
         options: &'a ServeOptions,
         security: &NodeSecurityArgs,
     ) -> Result<Joiner<'a>, CliError> {
-        if options.format.is_some() || options.join.is_some() {
+        if options.format.is_some() {
             return Err(CliError::usage(
-                "--join formats the directory and adds the node by itself: remove --join-as and \
-                 the --format-… flags, or remove --join",
+                "--join formats the directory by itself: remove the --format-… flags, or --join",
             ));
         }
         let address = advertised(options)?;
         let (cluster, wanted) = identify(security, options.placement.node)?;
-        let security = NodeSecurity::load(security, (&cluster, wanted.unwrap_or_default()), None)?;
+        let listen = ListenAddress::of_address(options, &address.to_string())?;
+        let exposed = gateway::exposed_of_node(options, &listen)?;
+        let security =
+            NodeSecurity::load(security, (&cluster, wanted.unwrap_or_default()), exposed)?;
         let random = random_u128().map_err(CliError::failed)?;
         Ok(Joiner {
             options,
-            listen: ListenAddress::of_address(options, &address.to_string())?,
+            listen,
             address,
             wanted,
             incarnation: Incarnation::generate(random, FEATURE_LEVEL_MAX),
@@ -92,6 +95,14 @@ impl<'a> Joiner<'a> {
         // Try the ports first, so that the map does not list a node that cannot start.
         self.listen.start(&mut |at: SocketAddr| TcpListener::bind(at)?.local_addr())?;
         drop((gateway::listen(gateways)?, KafkaPort::bind(kafka, None)?));
+        if self.options.join.is_some() {
+            let targets = &self.options.placement.join;
+            let addresses = targets.iter().map(ToString::to_string);
+            let client = blocking::Client::connect(addresses, self.client.clone())
+                .map_err(|error| unreachable_targets(targets, &error))?;
+            let (new, founding) = format::ask_cluster(&client, data, self.wanted, &self.address)?;
+            return format::make_for_owner(&new, Some(founding));
+        }
         format::for_owner(data, || {
             let (mut storage, _lock) = format::lock_new(data)?;
             remove_leftovers(data).map_err(|error| CliError::file(data, error))?;

@@ -16,6 +16,7 @@ use tracing::warn;
 
 use crate::cli::admin::members::HostPort;
 use crate::cli::error::CliError;
+use crate::cli::exposure::is_loopback;
 use crate::cli::options::ServeOptions;
 
 /// How long to retry binding an address that is in use.
@@ -65,16 +66,16 @@ impl ListenAddress {
         let address: HostPort = own.parse().map_err(CliError::usage)?;
         Ok(match address.literal() {
             Some(literal) => ListenAddress::Fixed(address, vec![literal]),
+            // This name must never fall back to all interfaces.
+            None if address.host() == "localhost" => ListenAddress::fixed(own)?,
             None => ListenAddress::Named(address),
         })
     }
 
-    /// Whether the node listens only on loopback. Host names are not resolved for this check.
-    pub(crate) fn is_loopback(&self) -> bool {
-        match self {
-            ListenAddress::Fixed(_, addresses) => addresses.iter().all(|of| of.ip().is_loopback()),
-            ListenAddress::Named(name) => name.to_string().starts_with("localhost:"),
-        }
+    /// The address, unless the node is certain to listen only on loopback.
+    pub(crate) fn exposed(&self) -> Option<String> {
+        let is_local = matches!(self, ListenAddress::Fixed(_, all) if all.iter().all(is_loopback));
+        (!is_local).then(|| self.to_string())
     }
 
     /// The address at which clients in this process reach the node.

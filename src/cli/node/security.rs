@@ -2,17 +2,17 @@
 //!
 //! Guarantee: no message here quotes a file that holds a secret.
 
-use std::os::unix::fs::PermissionsExt;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use loggos_base::{GroupId, NodeId, Secret};
 use loggos_gateway::HttpsOptions;
 use loggos_node::server::{AccessOptions, hash_secret};
 use loggos_security::{Credentials, Reloader, TlsMode, TlsOptions};
-use loggos_tls::{Certificates, Destination, TlsFiles};
-use tracing::warn;
+use loggos_stores::tier::Directories;
+use loggos_tls::{Certificates, Destination, Protection, TlsFiles};
 
-use crate::cli::args::{CredentialArgs, NodeSecurityArgs};
+use crate::cli::args::{CredentialArgs, InsecureArgs, NodeSecurityArgs};
 use crate::cli::error::CliError;
 use crate::cli::text_file;
 
@@ -86,30 +86,46 @@ impl CredentialArgs {
     }
 }
 
-/// Warns of a port that other hosts reach, unless it requires both TLS and tokens.
+/// Checks a node or gateway whose `exposed` address other hosts can reach.
 ///
 /// # Errors
-/// With `--require-auth`, exit 2 if TLS or tokens are missing, even on loopback.
-pub(crate) fn check_exposure(
+/// Exit 2 if TLS or tokens are missing: beyond loopback without `--insecure`, or anywhere with
+/// `--require-auth`.
+pub(super) fn check_exposure(
     exposed: Option<String>,
-    (has_tls, has_tokens): (bool, bool),
-    require_auth: bool,
+    protection: Protection,
+    (require_auth, insecure): (bool, InsecureArgs),
+    remedy: &str,
 ) -> Result<(), CliError> {
-    let (lacks, risk) = match (has_tls, has_tokens) {
-        (true, true) => return Ok(()),
-        (true, false) => ("tokens", "anyone who can connect has full access"),
-        (false, true) => {
-            ("TLS", "anyone on the network can read access tokens or pose as a member")
-        }
-        (false, false) => ("TLS or tokens", "anyone who can connect has full access"),
-    };
-    if require_auth {
+    if let Some(lacks) = protection.lacks().filter(|_| require_auth) {
         return Err(CliError::usage(format!(
             "--require-auth is set, but these settings would not require {lacks}"
         )));
     }
-    if let Some(address) = exposed {
-        warn!("{address} does not require {lacks}: {risk}; see docs/security.md");
+    insecure.check(exposed, protection, remedy)
+}
+
+/// Checks the flags of a node against its `exposed` address. This reads no file, so it can come
+/// before anything is created.
+pub(super) fn check_node(args: &NodeSecurityArgs, exposed: Option<String>) -> Result<(), CliError> {
+    let protection = Protection {
+        has_tls: args.tls_ca.is_some() && args.tls_mode == TlsMode::Require,
+        has_tokens: args.root_token_file.is_some() && !args.allow_anonymous,
+    };
+    let remedy = "create a secure cluster with `loggos setup`, secure this one (docs/security.md)";
+    check_exposure(exposed, protection, (args.require_auth, args.insecure), remedy)
+}
+
+/// Fails if every user of this host can read a file with a secret.
+pub(super) fn check_private(path: &Path, insecure: InsecureArgs) -> Result<(), CliError> {
+    let permits = |path: &Path, bit| path.metadata().is_ok_and(|of| of.mode() & bit != 0);
+    let is_public = path.canonicalize().is_ok_and(|path| {
+        permits(&path, 0o004) && path.ancestors().skip(1).all(|folder| permits(folder, 0o001))
+    });
+    if is_public && !insecure.is_set() {
+        let why =
+            "every user of this host can read this secret: run `chmod o-r`, or add --insecure";
+        return Err(CliError::file(path, why));
     }
     Ok(())
 }
@@ -120,18 +136,22 @@ pub(crate) struct NodeSecurity {
     cluster: String,
     reloader: Option<Reloader>,
     root: Vec<Secret>,
+    is_exposed: bool,
 }
 
 impl NodeSecurity {
     /// Reads the files. `exposed` is an address of the node that other hosts reach.
     ///
     /// # Errors
-    /// Exit 2 when a file is wrong, or the other members would not accept the certificate.
+    /// Exit 2 when the node would be open to strangers, a file is wrong, or the other members would
+    /// not accept the certificate.
     pub(crate) fn load(
         args: &NodeSecurityArgs,
         (cluster, node): (&str, NodeId),
         exposed: Option<String>,
     ) -> Result<NodeSecurity, CliError> {
+        let is_exposed = exposed.is_some();
+        check_node(args, exposed)?;
         let (cluster, own) = (cluster.to_owned(), args.tls_cert.clone().zip(args.tls_key.clone()));
         let member = Destination::Member(cluster.clone(), node);
         let reloader =
@@ -145,13 +165,18 @@ impl NodeSecurity {
             return Err(CliError::usage(format!("{least}: `loggos token generate` creates one")));
         }
         for path in args.root_token_file.iter().chain(&args.tls_key) {
-            if path.metadata().is_ok_and(|file| file.permissions().mode() & 0o004 != 0) {
-                warn!("every user of this host can read {}: chmod o-r", path.display());
-            }
+            check_private(path, args.insecure)?;
         }
-        let security = NodeSecurity { args: args.clone(), cluster, reloader, root };
-        let has = (security.requires_tls(), !security.root.is_empty());
-        check_exposure(exposed, has, args.require_auth).map(|()| security)
+        Ok(NodeSecurity { args: args.clone(), cluster, reloader, root, is_exposed })
+    }
+
+    /// The directories in which this node accepts a tier.
+    pub(crate) fn tier_directories(&self) -> Directories {
+        if self.args.tier_dir.is_empty() && !self.is_exposed {
+            Directories::Any
+        } else {
+            Directories::Below(self.args.tier_dir.as_slice().into())
+        }
     }
 
     fn requires_tls(&self) -> bool {
@@ -170,6 +195,7 @@ impl NodeSecurity {
     pub(crate) fn access(&self) -> AccessOptions {
         AccessOptions {
             root: self.root.iter().map(hash_secret).collect(),
+            allows_anonymous: self.args.allow_anonymous,
             requires_tls: self.requires_tls(),
             requires_client_certificate: self.args.tls_verify_clients,
             quota: self.args.quota.quota(),
@@ -193,7 +219,8 @@ impl NodeSecurity {
         Credentials {
             certificates: self.certificates().filter(|_| self.args.tls_mode != TlsMode::Allow),
             cluster: Some(self.cluster.clone()),
-            token: self.root.first().cloned(),
+            // While anonymous clients are allowed, another member may not know the root token.
+            token: self.root.first().filter(|_| !self.args.allow_anonymous).cloned(),
         }
     }
 }

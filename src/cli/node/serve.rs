@@ -17,7 +17,7 @@ use loggos_reactor::{
     BackendOptions, Bind, FileBudget, Host, NodePlan, Pipes, RunError, RunningNode,
 };
 use loggos_security::Reloader;
-use loggos_stores::tier::TierThreads;
+use loggos_stores::tier::{Directories, TierThreads};
 use loggos_sys::shared::{DirectStorage, Waker, lock_data_dir};
 use loggos_sys::uring::host::require_real_disk;
 use sd_notify::NotifyState;
@@ -28,13 +28,13 @@ use tracing::{info, warn};
 use super::join::Joiner;
 use super::kafka::KafkaPort;
 use super::ownership::OwnerGuard;
-use super::security::NodeSecurity;
+use super::security::{NodeSecurity, check_node};
 use super::{backend, bootstrap, format, gateway, listen, new_addresses, resources};
 use crate::cli::admin::members::HostPort;
 use crate::cli::admin::membership;
 use crate::cli::args::NodeSecurityArgs;
 use crate::cli::error::{CliError, Exit};
-use crate::cli::options::{ServeOptions, preallocate_bytes_default};
+use crate::cli::options::{FormatOptions, ServeOptions, preallocate_bytes_default};
 use crate::cli::output::Output;
 
 /// Validates and prints the settings. This changes nothing, so it is safe while a node runs.
@@ -47,7 +47,8 @@ pub(crate) fn check(
     if must_join(options) {
         Joiner::new(options, security)?;
         note!("the node has not joined yet, so its directory and the cluster were not checked");
-    } else if options.format.is_some() && bootstrap::is_unformatted(&options.data) {
+    } else if let Some(new) = to_format(options) {
+        check_node(security, exposed_once_formatted(options, new)?)?;
         note!("the directory is not formatted yet, so it and the certificates were not checked");
     } else {
         let (mut storage, identity, _) = check_data(options)?;
@@ -56,11 +57,16 @@ pub(crate) fn check(
         new_addresses::check(options, map.as_ref())?;
         let listen = listen::ListenAddress::of(options, &identity)?;
         let member = (identity.cluster.as_str(), identity.node);
-        NodeSecurity::load(security, member, exposed(options, &listen)?)?;
+        NodeSecurity::load(security, member, gateway::exposed_of_node(options, &listen)?)?;
     }
     let mut output = Output::stdout();
     output.write(settings.as_bytes())?;
     output.flush()
+}
+
+/// How to format the directory, if it is empty and the settings allow that.
+fn to_format(options: &ServeOptions) -> Option<&FormatOptions> {
+    options.format.as_ref().filter(|new| bootstrap::is_unformatted(&new.data))
 }
 
 fn must_join(options: &ServeOptions) -> bool {
@@ -93,13 +99,15 @@ fn known_nodes(
     nodes
 }
 
-/// An address of the node that other hosts reach, if it has one.
-fn exposed(
+fn exposed_once_formatted(
     options: &ServeOptions,
-    listen: &listen::ListenAddress,
+    new: &FormatOptions,
 ) -> Result<Option<String>, CliError> {
-    let http = gateway::exposed(&options.gateways, &options.kafka)?;
-    Ok((!listen.is_loopback()).then(|| listen.to_string()).or(http))
+    let own = new.members.0.iter().find(|member| member.node == new.node).expect("it is listed");
+    gateway::exposed_of_node(
+        options,
+        &listen::ListenAddress::of_address(options, &own.address.to_string())?,
+    )
 }
 
 fn unusable(options: &ServeOptions, error: &IdentityError) -> CliError {
@@ -153,7 +161,11 @@ pub(crate) fn run(
         options.init_file.as_deref().map(bootstrap::is_permitted).transpose()?;
         Joiner::new(options, security)?.join()?;
     }
-    if let Some(new) = options.format.as_ref().filter(|new| bootstrap::is_unformatted(&new.data)) {
+    if let Some(new) = to_format(options) {
+        // Refuse before the directory is created. `NodeSecurity::load` logs an insecure start.
+        if !security.insecure.is_set() {
+            check_node(security, exposed_once_formatted(options, new)?)?;
+        }
         format::make_for_owner(new, None)?;
         info!(data = %new.data.display(), "formatted the data directory");
     }
@@ -172,7 +184,13 @@ pub(crate) fn run(
     resources::watch_disk(options.data.clone()).map_err(CliError::failed)?;
     let listen = listen::ListenAddress::of(options, &identity)?;
     let member = (identity.cluster.as_str(), identity.node);
-    let security = NodeSecurity::load(security, member, exposed(options, &listen)?)?;
+    let extra = gateway::extra_options(
+        options.gateway_compression,
+        &options.allowed_origins,
+        security.insecure,
+    );
+    let security =
+        NodeSecurity::load(security, member, gateway::exposed_of_node(options, &listen)?)?;
     let reloader = security.reloader().cloned();
     reloader.iter().for_each(|reloader| resources::watch_certificates(reloader.certificates()));
     let http = gateway::listen(&options.gateways)?;
@@ -196,7 +214,7 @@ pub(crate) fn run(
         others,
         &security,
         http_connections_max,
-        &gateway::extra_options(options.gateway_compression, &options.allowed_origins),
+        &extra,
     )?;
     if let Some(join) = options.join {
         membership::join_in_background(
@@ -242,7 +260,12 @@ pub(crate) fn run(
         gateway_files: http_connections_max as u64 + of_kafka,
         access: security.access(),
         resources: resources::reporter(io),
-        host: Box::new(Process { options: options.clone(), listen, scheme }),
+        host: Box::new(Process {
+            options: options.clone(),
+            listen,
+            scheme,
+            tier_directories: security.tier_directories(),
+        }),
     };
     supervise(on_ready, plan, gateways.stopper(), reloader)?;
     // The gateways were stopped along with the groups. Wait for their in-flight requests.
@@ -324,6 +347,7 @@ struct Process {
     listen: listen::ListenAddress,
     /// The scheme of the gateways' URLs.
     scheme: &'static str,
+    tier_directories: Directories,
 }
 
 impl Host for Process {
@@ -341,7 +365,7 @@ impl Host for Process {
     }
 
     fn tier_port(&self, cache_bytes: usize, waker: Waker) -> Box<dyn TierPort> {
-        Box::new(TierThreads::new(cache_bytes, waker))
+        Box::new(TierThreads::new(cache_bytes, self.tier_directories.clone(), waker))
     }
 
     fn configure(&self, node: &mut NodeOptions) {
@@ -375,7 +399,7 @@ pub(crate) fn describe(failure: &NodeFailure) -> CliError {
         NodeFailure::Open(error) => open_exit(error),
         NodeFailure::Diverged { .. } => Exit::Diverged,
         NodeFailure::Disk(_) | NodeFailure::Ring(_) => Exit::Disk,
-        NodeFailure::Config(_) => Exit::Usage,
+        NodeFailure::Config(_) | NodeFailure::NoRootToken => Exit::Usage,
     };
     CliError::new(exit, failure)
 }

@@ -18,6 +18,9 @@ use crate::cli::text_file;
 /// These flags control how settings are loaded or checked, and are not settings themselves.
 const NO_SETTINGS: [&str; 2] = ["config", "check"];
 
+/// In the file, this stands for the folder that holds the file, so that the folder can move.
+pub(crate) const CONFIG_FOLDER: &str = "{config}";
+
 /// What the file and the environment add to a command line.
 #[derive(Debug, Default)]
 pub(crate) struct Settings {
@@ -107,11 +110,23 @@ impl Settings {
 fn read(path: &str) -> Result<Table, CliError> {
     let wrong = |why| CliError::usage(format!("{path}: {why}"));
     let text = text_file::read(path.as_ref(), 1 << 20)?;
-    text.parse().map_err(|error: toml::de::Error| {
+    let mut table: Table = text.parse().map_err(|error: toml::de::Error| {
         let before = text.bytes().take(error.span().map_or(0, |span| span.start));
         let line = before.filter(|byte| *byte == b'\n').count() + 1;
         wrong(format!("line {line}: {}", error.message()))
-    })
+    })?;
+    let file = std::path::absolute(path).map_err(|error| wrong(error.to_string()))?;
+    let folder = file.parent().unwrap_or(&file).to_string_lossy();
+    table.iter_mut().for_each(|(_, value)| expand(value, &folder));
+    Ok(table)
+}
+
+fn expand(value: &mut Value, folder: &str) {
+    match value {
+        Value::String(text) => *text = text.replace(CONFIG_FOLDER, folder),
+        Value::Array(items) => items.iter_mut().for_each(|item| expand(item, folder)),
+        _ => {}
+    }
 }
 
 /// The data directories, if there are several.
@@ -138,8 +153,11 @@ fn flag_text(value: Value) -> String {
 /// Validates a setting and converts it to a flag. Returns `None` for a switch that is off.
 fn as_flag(flag: &Arg, name: &str, value: &str) -> Result<Option<OsString>, String> {
     if !flag.get_action().takes_values() {
-        let is_on: bool = value.parse().map_err(|_| format!("{name} must be true or false"))?;
-        return Ok(is_on.then(|| format!("--{name}").into()));
+        return match value {
+            "true" | "1" => Ok(Some(format!("--{name}").into())),
+            "false" | "0" => Ok(None),
+            _ => Err(format!("{name} must be true or false")),
+        };
     }
     let text = format!("--{name}={value}");
     match command().try_get_matches_from(["serve", &text]) {
@@ -195,7 +213,7 @@ mod tests {
             (&[], "check = true", "no setting `check`"),
             (&[], "priority = 1\nio = ", "line 2"),
             (&[], "io = 'fast'", "possible values: uring, posix"),
-            (&[], "verify-at-start = 1", "true or false"),
+            (&[], "verify-at-start = 2", "true or false"),
             (&[("LOGGOS_PRIORITY", "256")], "", "LOGGOS_PRIORITY: invalid value '256'"),
         ] {
             let error = load_with("", variables, text).unwrap_err();

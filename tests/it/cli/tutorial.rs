@@ -14,8 +14,12 @@ const DEV: &str = r#"
     until grep -q Ctrl-C dev.out; do kill -0 $dev || { cat dev.out; exit 1; }; sleep 0.1; done"#;
 
 /// The default ports are private to these namespaces, whose processes all end with the shell.
-fn isolated(script: &str) -> Command {
+pub(super) fn isolated(script: &str) -> Command {
+    let binary = loggos();
+    let programs = Path::new(binary.get_program()).parent().unwrap();
+    let path = format!("{}:{}", programs.display(), std::env::var("PATH").unwrap());
     let mut command = Command::new("unshare");
+    command.env_clear().env("PATH", path);
     command.args((!rustix::process::geteuid().is_root()).then_some("--map-root-user"));
     command.args(["--net", "--pid", "--mount-proc", "--kill-child", "bash", "-ec"]);
     command.arg(format!("exec 2>&1; ip link set lo up\n{script}")).stdin(Stdio::null());
@@ -38,10 +42,8 @@ fn every_command_prints_what_the_page_shows() {
         .flat_map(|(line, _)| [if *line == "loggos dev" { DEV } else { line }, "\necho @@\n"])
         .collect();
 
-    let (folder, binary) = (scratch_dir(), loggos());
-    let programs = Path::new(binary.get_program()).parent().unwrap();
-    let path = format!("{}:{}", programs.display(), std::env::var("PATH").unwrap());
-    let output = isolated(&script).env_clear().env("PATH", path).current_dir(&folder).output();
+    let folder = scratch_dir();
+    let output = isolated(&script).current_dir(&folder).output();
     let printed = String::from_utf8(output.unwrap().stdout).unwrap();
     assert_eq!(printed.matches("@@\n").count(), steps.len(), "a command failed:\n{printed}");
     for ((line, shown), printed) in steps.iter().zip(printed.split("@@\n").map(str::trim)) {

@@ -268,9 +268,9 @@ fn tls_and_tokens_are_turned_on_without_a_pause() {
     cluster.wait_until_equal();
     let (history, mut client) = (Arc::new(History::default()), cluster.client());
     let root = format!("--root-token-file={}", keys.file("root.token"));
-    for (name, flag) in
-        ["--tls-mode=allow", "--tls-mode=prefer", "--tls-mode=require", &root].iter().enumerate()
-    {
+    let steps: [&[&str]; 4] =
+        [&["--tls-mode=allow"], &["--tls-mode=prefer"], &[&root, "--allow-anonymous"], &[&root]];
+    for (name, step) in steps.into_iter().enumerate() {
         let stop = Arc::new(AtomicBool::new(false));
         let writing = writer(name, client.clone(), history.clone(), stop.clone());
         for index in 0..3 {
@@ -279,7 +279,7 @@ fn tls_and_tokens_are_turned_on_without_a_pause() {
             let flags = keys.tls_flags(index as u16 + 1);
             cluster.start_node_with(
                 index,
-                &Vec::from_iter(flags.iter().map(String::as_str).chain([*flag])),
+                &Vec::from_iter(flags.iter().map(String::as_str).chain(step.iter().copied())),
             );
             let tail = client.tail(ReadLevel::ReadIndex).expect("the others serve").0;
             wait_for("it is sent new records", || {
@@ -290,7 +290,9 @@ fn tls_and_tokens_are_turned_on_without_a_pause() {
         stop.store(true, Ordering::Relaxed);
         writing.join().expect("no append fails");
         // Clients change once every node allows it.
-        client = Client::connect(cluster.addresses(), keys.options()).expect("TLS is spoken");
+        let token = step.contains(&root.as_str()).then(|| keys.root());
+        let options = ClientOptions { token, ..keys.options() };
+        client = Client::connect(cluster.addresses(), options).expect("TLS is spoken");
     }
     fails(command(&cluster, None, "tail"), 2, "only TLS");
     secure::choose(Some(&keys));
@@ -298,7 +300,7 @@ fn tls_and_tokens_are_turned_on_without_a_pause() {
 }
 
 #[test]
-fn an_open_port_is_told_or_refused() {
+fn an_open_port_is_refused_unless_it_is_wanted() {
     let mut cluster = Cluster::formatted(1);
     let (data, port) = (cluster.nodes[0].data.display().to_string(), free_ports(1)[0]);
     let check = |flags: &str| {
@@ -306,7 +308,8 @@ fn an_open_port_is_told_or_refused() {
     };
     assert_eq!(text(&check("").stderr), "");
     for flag in ["--listen", "--http"] {
-        let warned = text(&check(&format!("{flag} 0.0.0.0:{port}")).stderr);
+        fails(check(&format!("{flag} 0.0.0.0:{port}")), 2, "does not require TLS or tokens");
+        let warned = text(&check(&format!("{flag} 0.0.0.0:{port} --insecure")).stderr);
         assert!(
             warned.contains("does not require TLS or tokens") && warned.lines().count() == 1,
             "{warned}"

@@ -59,7 +59,10 @@ pub(crate) fn open(
 ) -> std::io::Result<Head> {
     let mut stream = TcpStream::connect(address)?;
     stream.set_read_timeout(Some(TEST_TIMEOUT))?;
-    let mut text = format!("{request} HTTP/1.0\r\nhost: {address}\r\n");
+    let mut text = format!("{request} HTTP/1.0\r\n");
+    if headers.iter().all(|(name, _)| *name != "host") {
+        text.push_str(&format!("host: {address}\r\n"));
+    }
     for (name, value) in headers {
         text.push_str(&format!("{name}: {value}\r\n"));
     }

@@ -15,7 +15,7 @@ use loggos_client::{Certificates, ClientOptions, Secret, Tls, TlsFiles};
 use super::settings::{number, test_module};
 
 /// They speak to sockets in plain text themselves, or start nodes in ways of their own.
-const ALWAYS_PLAIN: [&str; 21] = [
+const ALWAYS_PLAIN: [&str; 22] = [
     "admission",
     "bad_input",
     "bench",
@@ -35,6 +35,7 @@ const ALWAYS_PLAIN: [&str; 21] = [
     "silent_flows",
     "stops",
     "stored_data",
+    "strangers",
     "upgrade",
     "without_io_uring",
 ];
@@ -82,7 +83,8 @@ impl Keys {
         let keys = Keys(folder);
         keys.cert(&["ca", "--cluster", cluster]);
         (1..=nodes).for_each(|id| keys.cert(&["node", &id.to_string(), "--host", "127.0.0.1"]));
-        std::fs::write(keys.file("root.token"), run(&["token", "generate"])).expect("it is ours");
+        loggos_security::write_file(&keys.0, "root.token", &run(&["token", "generate"]), 0o600)
+            .expect("it is ours");
         keys
     }
 

@@ -145,7 +145,7 @@ class Hosts(unittest.TestCase):
         bench = self.start("--hosts a --load-hosts f --rate 500 --duration 1")
         next(line for line in bench.stdout if line.startswith("step 1"))
         bench.send_signal(signal.SIGSTOP)
-        serve = ["ip", "netns", "exec", "a", "./loggos", "serve", "--data=other", "--preallocate-bytes=0"]
+        serve = ["ip", "netns", "exec", "a", "./loggos", "serve", "--insecure", "--data=other", "--preallocate-bytes=0"]
         with subprocess.Popen(serve) as other:
             try:
                 sh(f"./loggos init {target}")

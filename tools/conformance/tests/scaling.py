@@ -84,7 +84,7 @@ class Scaling(unittest.TestCase):
     zones = "abc"
 
     def serve(self, host, flags=""):
-        line = (f"ip netns exec h{host} ./loggos serve --data n{host} --busy-poll 0 --preallocate-bytes 0 "
+        line = (f"ip netns exec h{host} ./loggos serve --insecure --data n{host} --busy-poll 0 --preallocate-bytes 0 "
                 f"--election-timeout {ELECTION_TIMEOUT_S}s --kafka {addresses([host], 9092)} "
                 f"--host h{host} --zone {self.zones[host % len(self.zones)]} {flags}")
         with Path(f"n{host}.log").open("a") as log:

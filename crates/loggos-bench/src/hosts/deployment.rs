@@ -5,6 +5,7 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 use super::connection::HostError;
+use super::credentials::{self, AGENT_FLAGS, CLIENT_FLAGS, NODE_FLAGS};
 use super::host::Host;
 use super::supervisor::{NODE_DATA, Outcome};
 use super::usage::{self, Job, Sample, ServerUsage};
@@ -28,10 +29,13 @@ pub struct Setup {
     pub accept_quorum: Option<usize>,
     /// Further flags for `loggos serve`.
     pub serve_flags: Vec<String>,
+    /// Whether the cluster runs without TLS and access tokens.
+    pub is_insecure: bool,
 }
 
 impl Setup {
-    /// Returns the settings for one Paxos group with a majority quorum and no retention limit.
+    /// Returns the settings for one Paxos group with a majority quorum and no retention limit. Like
+    /// the other systems that it is compared with, the cluster has no TLS and no tokens.
     pub fn new(port: u16, preallocate_bytes: u64) -> Setup {
         Setup {
             port,
@@ -40,6 +44,7 @@ impl Setup {
             retention_bytes: None,
             accept_quorum: None,
             serve_flags: Vec::new(),
+            is_insecure: true,
         }
     }
 }
@@ -85,9 +90,18 @@ impl Deployment<'_> {
         format!("--target={}", self.addresses().join(","))
     }
 
+    fn client_flags(&self) -> &'static [&'static str] {
+        if self.setup.is_insecure { &[] } else { &CLIENT_FLAGS }
+    }
+
+    /// The flags for a process that listens, given those that would secure it.
+    fn listener_flags(&self, secure: &'static [&'static str]) -> &'static [&'static str] {
+        if self.setup.is_insecure { &["--insecure"] } else { secure }
+    }
+
     /// Runs a client command of `loggos` against the cluster, and returns its output.
     pub fn ask(&self, command: &[&str]) -> Result<String, HostError> {
-        self.loaders[0].session.run(&[command, &[&self.target()]].concat())
+        self.loaders[0].session.run(&[command, &[&self.target()], self.client_flags()].concat())
     }
 
     /// Formats and starts the nodes, and initializes the cluster. Paxos group leaders are assigned
@@ -144,11 +158,15 @@ impl Deployment<'_> {
     pub fn serve(&self, member: &Host) -> Result<(), HostError> {
         let preallocation = self.preallocation();
         let mut command = vec!["serve", "--data", NODE_DATA, &preallocation];
+        command.extend(self.listener_flags(&NODE_FLAGS));
         command.extend(self.setup.serve_flags.iter().map(String::as_str));
         member.session.start(Job::Server, &command)
     }
 
     fn start_nodes(&self) -> Result<(), HostError> {
+        if !self.setup.is_insecure {
+            credentials::hand_out(&self.members, &self.loaders)?;
+        }
         let members = (1..).zip(self.addresses()).map(|(id, address)| format!("{id}={address}"));
         let members = Vec::from_iter(members).join(",");
         let format = ["format", "--cluster=bench", "--data", NODE_DATA, "--members", &members];
@@ -192,6 +210,7 @@ impl Deployment<'_> {
 
     fn load(&self, flags: &[String]) -> Result<Measured, HostError> {
         let mut flags = [flags, &[self.target()]].concat();
+        flags.extend(self.client_flags().iter().map(ToString::to_string));
         if self.loaders.len() > 1 {
             let agents =
                 Vec::from_iter(self.loaders.iter().map(|host| host.at(self.setup.port + 1)));
@@ -199,7 +218,9 @@ impl Deployment<'_> {
                 // An earlier load on this cluster has left its agent running.
                 host.session.kill(Job::Agent)?;
                 self.loaders[0].check_vacant(host, self.setup.port + 1)?;
-                host.session.start(Job::Agent, &["bench", "agent", "--listen", address])?;
+                let agent = ["bench", "agent", "--listen", address];
+                host.session
+                    .start(Job::Agent, &[&agent, self.listener_flags(&AGENT_FLAGS)].concat())?;
             }
             for host in &self.loaders {
                 host.session.await_listener(Job::Agent)?;

@@ -102,7 +102,8 @@ impl Host {
     pub fn measure_link(&mut self, other: &mut Host, port: u16) -> Result<Link, HostError> {
         self.check_vacant(other, port)?;
         let target = other.at(port);
-        other.session.start(Job::Server, &["bench", "null", "--listen", &target])?;
+        // A null server has nothing to protect: it stores nothing, and connects to nobody.
+        other.session.start(Job::Server, &["bench", "null", "--insecure", "--listen", &target])?;
         other.session.await_listener(Job::Server)?;
         let load = |flags: &str| {
             self.json(&Vec::from_iter(

@@ -166,7 +166,12 @@ impl Session {
     pub fn upload(&self, path: &Path, name: &str) -> Result<(), HostError> {
         let binary = std::fs::read(path)
             .map_err(|error| self.error(format!("{}: {error}", path.display())))?;
-        binary.chunks(CHUNK_BYTES).enumerate().try_for_each(|(index, chunk)| {
+        self.write(name, &binary)
+    }
+
+    /// Creates or replaces a private file in the session's directory.
+    pub(super) fn write(&self, name: &str, content: &[u8]) -> Result<(), HostError> {
+        content.chunks(CHUNK_BYTES).enumerate().try_for_each(|(index, chunk)| {
             let (name, base64) = (name.to_owned(), BASE64_STANDARD.encode(chunk));
             self.ask(&Request::Upload { name, base64, is_first: index == 0 })
         })

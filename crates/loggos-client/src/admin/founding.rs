@@ -131,9 +131,10 @@ fn founders_level(status: &NodeStatus) -> u16 {
 }
 
 /// Whether a group has stored nothing, and has had no configuration change other than setting its
-/// initial feature level.
+/// initial feature level and requiring tokens.
 fn is_unused(status: &NodeStatus) -> bool {
-    status.timestamp_ms == 0 && status.epoch == u32::from(status.feature_level > 0)
+    let changes = u32::from(status.feature_level > 0) + u32::from(status.security.requires_token);
+    status.timestamp_ms == 0 && status.epoch <= changes
 }
 
 /// Sets the initial feature level. If the caller has just founded the cluster (`is_new`), this

@@ -36,11 +36,11 @@ impl Client {
         level.is_some_and(|(level, _)| level >= FEATURE_LEVEL) || self.known_map().is_some()
     }
 
-    /// Whether the client has the only token that the control group accepts. Trying that group
-    /// instead would count as a failed authentication.
+    /// Whether the control group would admit this client. It knows no token but the root token, and
+    /// trying it with another would count as a failed authentication.
     #[doc(hidden)]
-    pub async fn has_root_token(&self) -> bool {
-        let Some(secret) = &self.link().options.token else { return false };
+    pub async fn may_use_control_group(&self, requires_token: bool) -> bool {
+        let Some(secret) = &self.link().options.token else { return !requires_token };
         let checked = timeout(TOKEN_CHECK_TIME_MAX, self.check_token(secret, false)).await;
         matches!(checked, Ok(Ok(Some(token))) if token.name == Token::ROOT_NAME)
     }

@@ -70,7 +70,7 @@ impl Client {
         added.retain(|group| *group > control);
         self.change_groups(&added, steps, options, on_wait).await?;
         if self.recent_map().await.is_none()
-            || (self.status().await?.security.requires_token && !self.has_root_token().await)
+            || !self.may_use_control_group(self.status().await?.security.requires_token).await
         {
             return Ok(());
         }

@@ -52,6 +52,9 @@ pub struct ExtraOptions {
     pub compression: Compression,
     /// The other web sites whose pages may use [`Api::Http`] (CORS).
     pub allowed_origins: Vec<AllowedOrigin>,
+    /// Allows a listener beyond loopback that does not require both HTTPS and tokens. So does
+    /// `LOGGOS_INSECURE=1` in the environment.
+    pub is_insecure: bool,
 }
 
 /// The TLS settings for a gateway's clients. HTTPS and plain HTTP share one port.

@@ -2,8 +2,8 @@
 
 use std::str::FromStr;
 
-use axum::http::HeaderValue;
 use axum::http::uri::Authority;
+use axum::http::{HeaderValue, Uri};
 
 /// A web origin whose pages may use a gateway. Parse it from text such as
 /// `https://app.example.com`, or from `*` for every origin.
@@ -12,6 +12,15 @@ pub struct AllowedOrigin(
     /// The origin in the form that browsers send. `None` allows every origin.
     pub(crate) Option<HeaderValue>,
 );
+
+impl AllowedOrigin {
+    /// Whether this origin's pages are served from `host`, on any port.
+    pub(crate) fn has_host(&self, host: &str) -> bool {
+        let Some(origin) = &self.0 else { return true };
+        let origin = Uri::try_from(origin.as_bytes());
+        origin.is_ok_and(|origin| origin.host().is_some_and(|own| own.eq_ignore_ascii_case(host)))
+    }
+}
 
 impl FromStr for AllowedOrigin {
     type Err = &'static str;

@@ -25,7 +25,7 @@ const CONFIRM_TIME_MAX: std::time::Duration = std::time::Duration::from_secs(1);
 #[derive(Clone, Debug)]
 pub(crate) struct Caller {
     pub(crate) app: Arc<App>,
-    /// `None` means full access: the caller has the gateway's own token, or no token is required.
+    /// `None` means full access: the caller has the gateway's own token, or is anonymous.
     account: Option<Arc<Account>>,
     /// Whether token checks must see every revocation, because the nodes never get this token.
     is_linearizable: bool,
@@ -42,14 +42,21 @@ pub(crate) fn secret_of(headers: &HeaderMap) -> Option<Secret> {
 }
 
 impl Caller {
-    /// Checks the token of a request or of its certificate, if the gateway asks for one.
+    /// Checks the token of a request or of its certificate. A gateway that requires no token still
+    /// checks one that is presented.
     pub(crate) async fn authenticate(
         app: &Arc<App>,
         head: &Parts,
-        is_linearizable: bool,
+        is_s2: bool,
     ) -> Result<Caller, ApiError> {
-        let secret = secret_of(&head.headers).or_else(|| certificate_secret(head));
-        Caller::of_secret(app, secret, is_linearizable).await
+        let mut secret = secret_of(&head.headers);
+        if is_s2 && app.options.client.token.is_none() {
+            // S2's SDKs cannot omit the token, so any other text stands for an anonymous client.
+            secret = secret.filter(Secret::looks_generated);
+        } else if secret.is_none() && head.headers.contains_key(header::AUTHORIZATION) {
+            return Err(ApiError::unauthenticated("expected `Authorization: Bearer …`"));
+        }
+        Caller::of_secret(app, secret.or_else(|| certificate_secret(head)), is_s2).await
     }
 
     /// Like `authenticate`, for a secret that has already been extracted.
@@ -59,10 +66,13 @@ impl Caller {
         is_linearizable: bool,
     ) -> Result<Caller, ApiError> {
         let mut caller = Caller { app: app.clone(), account: None, is_linearizable };
-        let Some(own) = &app.options.client.token else { return Ok(caller) };
+        let own = app.options.client.token.as_ref();
+        if own.is_none() && secret.as_ref().is_none_or(|of| of.certificate_subject().is_some()) {
+            return Ok(caller);
+        }
         let none = || ApiError::unauthenticated("send a token: `Authorization: Bearer …`");
         let secret = secret.ok_or_else(none)?;
-        if secret != *own {
+        if Some(&secret) != own {
             let client = app.client().await?;
             caller.account =
                 Some(Box::pin(app.accounts.find(&client, secret, is_linearizable)).await?);

@@ -114,16 +114,14 @@ pub(super) async fn authenticate(
     app: Arc<App>,
     request: AuthenticateRequest,
 ) -> Result<AuthenticateResponse, EtcdError> {
-    if app.options.client.token.is_none() {
-        return Err(Status::failed_precondition("etcdserver: authentication is not enabled").into());
-    }
-    match Caller::of_secret(&app, Secret::new(&request.password), false).await {
+    let invalid =
+        || EtcdError::invalid("etcdserver: authentication failed, invalid user ID or password");
+    let secret = Secret::new(&request.password).ok_or_else(invalid)?;
+    match Caller::of_secret(&app, Some(secret), false).await {
         Ok(_) => {
             Ok(AuthenticateResponse { header: Some(Default::default()), token: request.password })
         }
-        Err(error) if error.status.is_client_error() => Err(EtcdError::invalid(
-            "etcdserver: authentication failed, invalid user ID or password",
-        )),
+        Err(error) if error.status.is_client_error() => Err(invalid()),
         Err(error) => Err(error.into()),
     }
 }

@@ -30,6 +30,7 @@ use crate::etcd;
 use crate::json::cluster;
 use crate::serving::activity::Activity;
 use crate::serving::connection::Watched;
+use crate::serving::exposure::Hosts;
 use crate::serving::refusals::Refusals;
 use crate::serving::replacement::replaced;
 use crate::serving::request_body::RequestBody;
@@ -66,7 +67,8 @@ impl Gateway {
     /// Starts serving `listener` on dedicated threads. The cluster need not be reachable yet.
     ///
     /// # Errors
-    /// If a thread or the event loop cannot be created.
+    /// If the listener is not on loopback and the options do not require both HTTPS and tokens (see
+    /// [`ExtraOptions::is_insecure`]), or if a thread or the event loop cannot be created.
     pub fn start(listener: TcpListener, options: GatewayOptions) -> io::Result<Gateway> {
         Gateway::start_with_compression(listener, options, Compression::None)
     }
@@ -96,12 +98,14 @@ impl Gateway {
     ) -> io::Result<Gateway> {
         listener.set_nonblocking(true)?;
         let address = listener.local_addr()?;
+        let hosts = Hosts::for_listener(address, &options, &extra)?;
         let (stop, stopping) = watch::channel(false);
         let mut next = Some(new_runtime(listener)?);
         let thread = std::thread::Builder::new().name("loggos-http-main".to_owned());
         let thread = thread.spawn(move || {
             while let Some((runtime, listener)) = next.take() {
-                let kept = runtime.block_on(serve(listener, &options, &extra, stopping.clone()));
+                let serving = serve(listener, &options, &extra, &hosts, stopping.clone());
+                let kept = runtime.block_on(serving);
                 let kept = kept.map(tokio::net::TcpListener::into_std);
                 // Remaining tasks have exceeded the drain timeout or belong to the replaced
                 // cluster.
@@ -155,6 +159,7 @@ async fn serve(
     listener: tokio::net::TcpListener,
     options: &GatewayOptions,
     extra: &ExtraOptions,
+    hosts: &Hosts,
     mut stopping: watch::Receiver<bool>,
 ) -> Option<tokio::net::TcpListener> {
     let mut open = OpenConnections { taken: Vec::new(), count: options.connections_max };
@@ -184,6 +189,7 @@ async fn serve(
                 &app,
                 &router,
                 &connections,
+                hosts.clone(),
                 pauses.clone(),
             )),
             Ok(stream) => refusals.refuse(stream).await,
@@ -269,6 +275,7 @@ fn serve_connection(
     app: &Arc<App>,
     router: &Router,
     connections: &GracefulShutdown,
+    hosts: Hosts,
     pauses: Arc<ProcessPauses>,
 ) -> Served {
     let (router, activity) = (TowerToHyperService::new(router.clone()), Activity::new());
@@ -283,6 +290,9 @@ fn serve_connection(
         let (socket, peer) = opened?;
         let service = service_fn(move |mut request: hyper::Request<_>| {
             peer.describe(request.extensions_mut());
+            if let Some(refusal) = hosts.refusal(&request) {
+                request.extensions_mut().insert(refusal);
+            }
             let open = of_requests.begin_request();
             // After a process pause, delay changes here too. The delay in `request_body.rs` misses
             // handlers that ignore the body.

@@ -54,7 +54,11 @@ impl Exchange<'_> {
         let (message, reply) = self.receive().await?;
         let password = message.splitn(3, |byte| *byte == 0).nth(2);
         let secret = password.and_then(|text| Secret::new(str::from_utf8(text).ok()?));
-        let Some(account) = app.accounts.find(secret).await? else {
+        let found = match secret {
+            Some(_) => app.accounts.find(secret).await?,
+            None => None,
+        };
+        let Some(account) = found else {
             return Err(self.refuse(reply, INVALID_TOKEN).await);
         };
         self.send(reply, "").await.map(|()| account)

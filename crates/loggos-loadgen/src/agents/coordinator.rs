@@ -10,8 +10,12 @@ use std::sync::mpsc::{SyncSender, sync_channel};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant, SystemTime};
 
-use loggos_base::{LogId, Secret};
+use loggos_base::LogId;
+use loggos_security::Credentials;
+use loggos_tls::{Destination, Session};
+use tokio_rustls::rustls::ClientConnection;
 
+use super::channel::Channel;
 use super::frame::{Bounds, COUNTS, HANDSHAKE, read_within, write_within};
 use super::{
     AGENTS_MAX, AgentError, COUNT_MAX, FrameError, HELLO_TIMEOUT, Message, Part, READY_TIMEOUT,
@@ -33,7 +37,7 @@ const PARTIAL_INTERVALS_MAX: u64 = 2;
 
 struct Agent {
     address: String,
-    stream: TcpStream,
+    stream: Channel,
     build: String,
     cpus: usize,
     round_trip: Duration,
@@ -61,7 +65,7 @@ pub fn run(
     check_count(agents, workload.connections)?;
     let mut agents: Vec<Agent> = agents
         .iter()
-        .map(|address| connect(address, options.credentials.token.as_ref()))
+        .map(|address| connect(address, &options.credentials))
         .collect::<Result<_, _>>()?;
     let logs = create_logs(options)?;
     hand_out(options, &logs, &mut agents)?;
@@ -72,7 +76,7 @@ pub fn run(
     let mut collector = Collector::new(workload, phases, worker_count);
     let (sender, intervals) = sync_channel(INTERVALS_QUEUED_MAX);
     let streams: Result<Vec<TcpStream>, std::io::Error> =
-        agents.iter().map(|agent| agent.stream.try_clone()).collect();
+        agents.iter().map(|agent| agent.stream.socket.try_clone()).collect();
     let common = Arc::new(Common {
         streams: streams.map_err(ThreadError::Start)?,
         first: Mutex::default(),
@@ -153,7 +157,7 @@ impl FrameError {
 /// Reads the agent's next message within `timeout`. `Refused` and `Failed` become errors.
 fn read(
     agent: &str,
-    stream: &TcpStream,
+    stream: &Channel,
     bounds: Bounds,
     timeout: Duration,
 ) -> Result<(Message, Vec<u8>), AgentError> {
@@ -167,19 +171,31 @@ fn read(
     }
 }
 
-fn connect(address: &str, token: Option<&Secret>) -> Result<Agent, AgentError> {
+fn connect(address: &str, credentials: &Credentials) -> Result<Agent, AgentError> {
     let lost = |error: std::io::Error| FrameError::from(error).of(address);
     let mut found = address.to_socket_addrs().map_err(lost)?;
     let resolved = found.next().ok_or_else(|| lost(std::io::ErrorKind::NotFound.into()))?;
     let stream = TcpStream::connect_timeout(&resolved, HELLO_TIMEOUT).map_err(lost)?;
     stream.set_nodelay(true).map_err(lost)?;
-    let mut asked = Instant::now();
+    let (mut stream, mut asked) = (Channel::new(stream), Instant::now());
     let hello = Message::Hello { version: VERSION };
     write_within(&stream, &hello, &[], SEND_TIMEOUT).map_err(|error| error.of(address))?;
     let mut said = read(address, &stream, HANDSHAKE, HELLO_TIMEOUT)?.0;
+    if let Message::StartTls = said {
+        let certificates = credentials.certificates.as_ref().ok_or_else(|| AgentError::Failed {
+            agent: address.to_owned(),
+            text: "it requires TLS: use --tls-ca".to_owned(),
+        })?;
+        let config = certificates.client_config(Destination::Host, Vec::new());
+        let tls = ClientConnection::new(config, Session::host_of(address).map_err(lost)?);
+        stream.start_tls(tls.map_err(|error| lost(std::io::Error::other(error)))?);
+        said = read(address, &stream, HANDSHAKE, HELLO_TIMEOUT)?.0;
+    }
     if let Message::Challenge { nonce } = said {
-        let sign = |token| ring::hmac::sign(&super::proof_key(token), nonce.as_bytes());
-        let tag = token.map(sign).map_or(Vec::new(), |tag| tag.as_ref().to_vec());
+        let challenge = stream.bind(&nonce).map_err(lost)?;
+        let sign = |token| ring::hmac::sign(&super::proof_key(token), &challenge);
+        let tag =
+            credentials.token.as_ref().map(sign).map_or(Vec::new(), |tag| tag.as_ref().to_vec());
         asked = Instant::now();
         let written = write_within(&stream, &Message::Proof { tag }, &[], SEND_TIMEOUT);
         written.map_err(|error| error.of(address))?;

@@ -1,12 +1,11 @@
 //! Message framing: a magic number, two lengths, JSON, and a binary payload.
 //!
-//! Used by both ends. The reader limits the size of a message, and both reader and writer set a
-//! deadline for the whole message, so a peer that trickles bytes cannot block them.
+//! Used by both ends. The reader limits the size of a message.
 
-use std::io::{self, ErrorKind, Read, Write};
-use std::net::TcpStream;
-use std::time::{Duration, Instant};
+use std::io::{Read, Write};
+use std::time::Duration;
 
+use super::channel::Channel;
 use super::{FrameError, Message, PARTS};
 use crate::histogram::INTERCHANGE_BYTES_MAX;
 
@@ -27,68 +26,23 @@ pub(super) const PART: Bounds = Bounds { json: 1024 * 1024, blob: 0 };
 /// The bounds for an agent's statistics, which include five histograms.
 pub(super) const COUNTS: Bounds = Bounds { json: 64 * 1024, blob: PARTS * INTERCHANGE_BYTES_MAX };
 
-/// A stream with one overall deadline, which partial progress does not extend.
-struct Timed<'a> {
-    stream: &'a TcpStream,
-    until: Instant,
-}
-
-impl Timed<'_> {
-    fn new(stream: &TcpStream, timeout: Duration) -> Timed<'_> {
-        Timed { stream, until: Instant::now() + timeout }
-    }
-
-    /// Returns the remaining time. Zero is an error, because to a socket it would mean no timeout.
-    fn left(&self) -> io::Result<Option<Duration>> {
-        let left = self.until.saturating_duration_since(Instant::now());
-        if left.is_zero() { Err(late()) } else { Ok(Some(left)) }
-    }
-}
-
-fn late() -> io::Error {
-    io::Error::new(ErrorKind::TimedOut, "timed out in the middle of a message")
-}
-
-/// Converts `WouldBlock`, which is how a socket reports its timeout, to a timeout error.
-fn in_time(result: io::Result<usize>) -> io::Result<usize> {
-    result.map_err(|error| if error.kind() == ErrorKind::WouldBlock { late() } else { error })
-}
-
-impl Read for Timed<'_> {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        self.stream.set_read_timeout(self.left()?)?;
-        in_time(self.stream.read(buffer))
-    }
-}
-
-impl Write for Timed<'_> {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.stream.set_write_timeout(self.left()?)?;
-        in_time(self.stream.write(bytes))
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        self.stream.flush()
-    }
-}
-
 /// Writes `message` followed by `blob`, within `timeout`.
 pub(super) fn write_within(
-    stream: &TcpStream,
+    stream: &Channel,
     message: &Message,
     blob: &[u8],
     timeout: Duration,
 ) -> Result<(), FrameError> {
-    write_message(Timed::new(stream, timeout), message, blob)
+    stream.within(timeout, |stream| write_message(stream, message, blob))
 }
 
 /// Reads a message and its binary payload, within `bounds` and `timeout`.
 pub(super) fn read_within(
-    stream: &TcpStream,
+    stream: &Channel,
     bounds: Bounds,
     timeout: Duration,
 ) -> Result<(Message, Vec<u8>), FrameError> {
-    read_message(Timed::new(stream, timeout), bounds)
+    stream.within(timeout, |stream| read_message(stream, bounds))
 }
 
 /// Writes `message` followed by `blob` from a single buffer.
@@ -104,7 +58,8 @@ pub(super) fn write_message(
     bytes[4..8].copy_from_slice(&json_size.to_le_bytes());
     bytes[8..12].copy_from_slice(&(blob.len() as u32).to_le_bytes());
     bytes.extend_from_slice(blob);
-    Ok(stream.write_all(&bytes)?)
+    stream.write_all(&bytes)?;
+    Ok(stream.flush()?)
 }
 
 /// Reads a message and its binary payload, within `bounds`.
@@ -132,15 +87,17 @@ pub(super) fn read_message(
 
 #[cfg(test)]
 mod tests {
-    use std::net::TcpListener;
+    use std::io::ErrorKind;
+    use std::net::{TcpListener, TcpStream};
+    use std::time::Instant;
 
     use super::super::VERSION;
     use super::*;
 
-    fn pair() -> (TcpStream, TcpStream) {
+    fn pair() -> (Channel, Channel) {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let near = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
-        (near, listener.accept().unwrap().0)
+        (Channel::new(near), Channel::new(listener.accept().unwrap().0))
     }
 
     fn is_late<T>(result: &Result<T, FrameError>) -> bool {
@@ -156,7 +113,7 @@ mod tests {
             // Announce a long message, then trickle it one byte at a time.
             let head = [b"LGB1".as_slice(), &4096u32.to_le_bytes(), &0u32.to_le_bytes()].concat();
             for byte in head.into_iter().chain(std::iter::repeat(b' ')) {
-                (&writer).write_all(&[byte]).unwrap();
+                (&writer.socket).write_all(&[byte]).unwrap();
                 // Pause between bytes, and stop once the reader is done.
                 if ended.recv_timeout(spacing)
                     == Err(std::sync::mpsc::RecvTimeoutError::Disconnected)

@@ -3,7 +3,7 @@
 //! Called by `cli`. Connections that arrive during a benchmark are rejected as busy. If the
 //! coordinator disconnects, its benchmark stops and the agent becomes available again.
 
-use std::io;
+use std::io::{self, Read};
 use std::net::{Shutdown, TcpListener, TcpStream};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -14,8 +14,10 @@ use loggos_base::LogId;
 use loggos_protocol::IoBackend;
 use loggos_security::{Credentials, random_secret};
 use rustix::time::ClockId;
+use tokio_rustls::rustls::ServerConnection;
 
-use super::frame::{Bounds, HANDSHAKE, PART, read_message, read_within, write_within};
+use super::channel::Channel;
+use super::frame::{Bounds, HANDSHAKE, PART, read_within, write_within};
 use super::{
     AGENTS_MAX, Done, FrameError, HELLO_TIMEOUT, Message, Part, READY_TIMEOUT, Rejection,
     SEND_TIMEOUT, START_TIMEOUT, VERSION, WireSnapshot,
@@ -67,7 +69,7 @@ pub fn serve(
         let guest = CoordinatorConnection(Arc::clone(&agent));
         let thread = std::thread::Builder::new().name("agent".to_owned());
         let spawned = thread.spawn(move || {
-            if let Err(error) = guest.0.meet(&stream) {
+            if let Err(error) = guest.0.meet(stream) {
                 (guest.0.note)(&format!("{peer}: {error}"));
             }
         });
@@ -106,14 +108,20 @@ impl Drop for Busy<'_> {
 }
 
 impl Agent {
-    fn meet(&self, stream: &TcpStream) -> Result<(), FrameError> {
-        stream.set_nodelay(true)?;
+    fn meet(&self, socket: TcpStream) -> Result<(), FrameError> {
+        socket.set_nodelay(true)?;
+        let stream = &mut Channel::new(socket);
         let Message::Hello { version } = read(stream, HANDSHAKE, HELLO_TIMEOUT)? else {
             return Err(FrameError::Unexpected("the first message must be a hello"));
         };
         if version != VERSION {
             let text = format!("the agent speaks version {VERSION}, not {version}");
             return refuse(stream, Rejection::Version, text);
+        }
+        let certificates = self.credentials.certificates.as_ref();
+        if let Some(config) = certificates.and_then(|own| own.server_config(Vec::new())) {
+            write_within(stream, &Message::StartTls, &[], SEND_TIMEOUT)?;
+            stream.start_tls(ServerConnection::new(config).map_err(io::Error::other)?);
         }
         if !self.is_authentic(stream)? {
             let text = "give the coordinator the agent's token".to_owned();
@@ -148,18 +156,18 @@ impl Agent {
     }
 
     /// Whether the coordinator has this agent's token, if there is one.
-    fn is_authentic(&self, stream: &TcpStream) -> Result<bool, FrameError> {
+    fn is_authentic(&self, stream: &Channel) -> Result<bool, FrameError> {
         let Some(token) = &self.credentials.token else { return Ok(true) };
         let nonce = random_secret()?.expose().to_owned();
         write_within(stream, &Message::Challenge { nonce: nonce.clone() }, &[], SEND_TIMEOUT)?;
         let Message::Proof { tag } = read(stream, HANDSHAKE, HELLO_TIMEOUT)? else {
             return Err(FrameError::Unexpected("expected a proof after the challenge"));
         };
-        Ok(ring::hmac::verify(&super::proof_key(token), nonce.as_bytes(), &tag).is_ok())
+        Ok(ring::hmac::verify(&super::proof_key(token), &stream.bind(&nonce)?, &tag).is_ok())
     }
 
     /// Runs this agent's part and returns the outcome to report. Fails on a protocol error.
-    fn take_part(&self, stream: &TcpStream, part: &Part) -> Result<Outcome, FrameError> {
+    fn take_part(&self, stream: &Channel, part: &Part) -> Result<Outcome, FrameError> {
         let stop = Arc::new(AtomicBool::new(false));
         let plan = WorkerPoolPlan {
             workload: &part.workload,
@@ -192,17 +200,17 @@ impl Agent {
             part.connections.len(),
             part.workload.connections
         ));
-        let watched = stream.try_clone()?;
+        let mut watched = stream.socket.try_clone()?;
         watched.set_read_timeout(None)?;
         let gone = Arc::clone(&stop);
-        // The coordinator sends nothing more, so any message or a disconnect stops the run.
+        // The coordinator sends nothing more, so any byte or a disconnect stops the run.
         let watcher = std::thread::spawn(move || {
-            drop(read_message(&watched, HANDSHAKE));
+            drop(watched.read_exact(&mut [0]));
             gone.store(true, Ordering::SeqCst);
         });
         let result = forward(stream, pool, phases, &stop);
         // Unblock the watcher thread, but keep the write side open for the final report.
-        let shut = stream.shutdown(Shutdown::Read);
+        let shut = stream.socket.shutdown(Shutdown::Read);
         if watcher.join().is_err() || shut.is_err() {
             tracing::debug!("the coordinator has gone");
         }
@@ -216,17 +224,17 @@ impl Agent {
 
 type Outcome = Result<(Done, Vec<u8>), String>;
 
-fn read(stream: &TcpStream, bounds: Bounds, timeout: Duration) -> Result<Message, FrameError> {
+fn read(stream: &Channel, bounds: Bounds, timeout: Duration) -> Result<Message, FrameError> {
     Ok(read_within(stream, bounds, timeout)?.0)
 }
 
-fn refuse(stream: &TcpStream, reason: Rejection, text: String) -> Result<(), FrameError> {
+fn refuse(stream: &Channel, reason: Rejection, text: String) -> Result<(), FrameError> {
     write_within(stream, &Message::Refused { reason, text }, &[], SEND_TIMEOUT)
 }
 
 /// Forwards the workers' per-second statistics to the coordinator, and returns the final report.
 fn forward(
-    stream: &TcpStream,
+    stream: &Channel,
     pool: WorkerPool,
     phases: Phases,
     stop: &AtomicBool,
@@ -275,11 +283,7 @@ fn forward(
     Ok((done, blob))
 }
 
-fn hand_on(
-    stream: &TcpStream,
-    phases: Phases,
-    interval: &WorkerInterval,
-) -> Result<(), FrameError> {
+fn hand_on(stream: &Channel, phases: Phases, interval: &WorkerInterval) -> Result<(), FrameError> {
     let (snapshot, blob) = WireSnapshot::new(&interval.snapshot);
     let end_ns = interval.end.0 as i64 - phases.measure_begin.0 as i64;
     write_within(stream, &Message::Interval { end_ns, snapshot }, &blob, SEND_TIMEOUT)

@@ -62,6 +62,11 @@ pub enum NodeFailure {
          the other process and start this one again"
     )]
     Duplicate,
+    #[error(
+        "this cluster requires access tokens: start the node with --root-token-file. To turn \
+         tokens off, first run every member with --allow-anonymous as well"
+    )]
+    NoRootToken,
     /// The new member list cannot be written to the data directory.
     #[error("cluster membership: {0}")]
     Members(#[source] IdentityError),

@@ -20,7 +20,7 @@ use loggos_state::stated_counts;
 
 use super::NodeIdentity;
 use super::peers::links::Peers;
-use crate::wire::Resources;
+use crate::wire::{Resources, TokenPolicy};
 
 /// The free disk space and memory of a group's members, as seen by one member.
 #[derive(Debug, Default)]
@@ -38,6 +38,7 @@ pub(super) struct QuorumRoom {
     lacks_key_memory: bool,
     lacks_store: bool,
     has_no_clients: bool,
+    token_policy: TokenPolicy,
     /// The members, running or not, whose segments are too small for oversized appends.
     pub(super) with_small_segments: BTreeSet<NodeId>,
 }
@@ -55,6 +56,14 @@ impl QuorumRoom {
     #[inline]
     pub(super) fn set_has_no_clients(&mut self, has_none: bool) {
         self.needs_update |= std::mem::replace(&mut self.has_no_clients, has_none) != has_none;
+    }
+
+    pub(super) fn set_token_policy(&mut self, policy: TokenPolicy) {
+        (self.token_policy, self.needs_update) = (policy, true);
+    }
+
+    pub(super) fn token_policy(&self) -> TokenPolicy {
+        self.token_policy
     }
 
     /// Records whether this node cannot use the object store. Returns whether that has changed.
@@ -100,6 +109,7 @@ impl QuorumRoom {
             has_small_segments: !log.takes_huge_entries(),
             has_cleaning_room: !log.has_room() && log.has_own_cleaning_room(),
             first_needed,
+            token_policy: self.token_policy,
         };
         peers.set_own_resources(now, own);
         self.collect(now, own, core, peers);

@@ -20,7 +20,9 @@ use ring::digest::{SHA256, digest};
 
 use super::accounts::Principal;
 use super::error::{RequestError, refusal};
-use crate::wire::{ErrorCode, HelloReply, HelloRole, ReadLevel, RefuseReason, Request};
+use crate::wire::{
+    ErrorCode, HelloReply, HelloRole, ReadLevel, RefuseReason, Request, TokenPolicy,
+};
 
 /// The delay before an unknown secret is rejected. It slows down guessing. It also gives a follower
 /// time to learn of a new token, whose holder may connect before the next heartbeat.
@@ -31,6 +33,8 @@ pub(super) const REFUSAL_DELAY: Duration = Duration::from_millis(250);
 pub struct AccessOptions {
     /// The hashes of the root tokens. If there are any, every client must present a token.
     pub root: Vec<SecretHash>,
+    /// Whether clients may omit the token all the same, unless the cluster requires tokens.
+    pub allows_anonymous: bool,
     /// Whether connections without TLS are refused.
     pub requires_tls: bool,
     /// Whether clients need a certificate that names this cluster.
@@ -47,8 +51,12 @@ pub fn hash_secret(secret: &Secret) -> SecretHash {
 }
 
 impl AccessOptions {
-    pub(super) fn requires_token(&self) -> bool {
-        !self.root.is_empty()
+    pub(super) fn token_policy(&self) -> TokenPolicy {
+        match (self.root.is_empty(), self.allows_anonymous) {
+            (true, _) => TokenPolicy::Off,
+            (false, true) => TokenPolicy::Optional,
+            (false, false) => TokenPolicy::Required,
+        }
     }
 
     /// Returns a refusal if the connection lacks the TLS or certificate that `role` requires.

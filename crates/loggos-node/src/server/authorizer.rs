@@ -25,7 +25,7 @@ use super::commands::invalid_argument;
 use super::error::RequestError;
 use super::verifiers;
 use crate::node::{Node, RequestHandle};
-use crate::wire::{ErrorCode, Request};
+use crate::wire::{ErrorCode, Request, TokenPolicy};
 
 /// The maximum number of tokens in one reply.
 const TOKENS_LISTED_MAX: usize = 256;
@@ -44,6 +44,8 @@ pub(super) struct Caller {
 #[derive(Debug)]
 pub(super) struct Authorizer {
     options: AccessOptions,
+    /// Whether tokens were required when the connections were last checked.
+    requires_token: bool,
     audit_log: AuditLog,
     /// This host's time of day at the beginning of the turn.
     now_ms: u64,
@@ -58,8 +60,21 @@ pub(super) struct Authorizer {
 impl Authorizer {
     pub(super) fn new(options: AccessOptions, node: &Node) -> Authorizer {
         let (audit_log, checked) = (AuditLog::new(node), node.machine().tokens().version());
-        let scopes = BTreeMap::new();
-        Authorizer { options, audit_log, now_ms: 0, checked, scopes, next_expiry_ms: u64::MAX }
+        Authorizer {
+            requires_token: options.token_policy() == TokenPolicy::Required,
+            options,
+            audit_log,
+            now_ms: 0,
+            checked,
+            scopes: BTreeMap::new(),
+            next_expiry_ms: u64::MAX,
+        }
+    }
+
+    /// Whether this node's settings or the cluster's configuration require a token of every client.
+    #[inline]
+    pub(super) fn requires_token(&self, node: &Node) -> bool {
+        node.requires_tokens() || self.options.token_policy() == TokenPolicy::Required
     }
 
     pub(super) fn options(&self) -> &AccessOptions {
@@ -77,11 +92,19 @@ impl Authorizer {
             None => Secret::of_certificate(client.origin.subject.as_deref()?).ok()?,
             Some(secret) => match secret.stand_in() {
                 None => return self.identify(node, secret),
+                // An anonymous client has full access, so it may vouch like an administrator.
+                Some(stand_in) if !self.requires_token(node) => stand_in,
                 Some(stand_in) if self.is_admin(node, &secret.voucher()?) => stand_in,
                 Some(_) => return None,
             },
         };
         self.identify(node, &stand_in)
+    }
+
+    /// Whether the client may be served although it has no valid token. A secret that is presented
+    /// must be valid, or a revocation would give its holder full access.
+    pub(super) fn admits_anonymously(&self, node: &Node, client: &ClientHello) -> bool {
+        !self.requires_token(node) && client.hello.token.is_none()
     }
 
     fn is_admin(&self, node: &Node, secret: &Secret) -> bool {
@@ -118,10 +141,13 @@ impl Authorizer {
         self.next_expiry_ms = self.next_expiry_ms.min(token.expires_ms.unwrap_or(u64::MAX));
     }
 
-    /// Whether a token has changed or expired since the last [`Authorizer::close_invalid`].
+    /// Whether a token has changed or expired, or tokens have become required, since the last
+    /// [`Authorizer::close_invalid`].
     #[inline]
     pub(super) fn must_check(&self, node: &Node) -> bool {
-        node.machine().tokens().version() != self.checked || self.next_expiry_ms <= self.now_ms
+        node.machine().tokens().version() != self.checked
+            || self.next_expiry_ms <= self.now_ms
+            || self.requires_token(node) != self.requires_token
     }
 
     /// Closes the connections whose token has been revoked, has expired or has lost a permission,
@@ -134,11 +160,12 @@ impl Authorizer {
     ) -> Vec<ConnId> {
         let version = node.machine().tokens().version();
         (self.checked, self.next_expiry_ms) = (version, u64::MAX);
+        self.requires_token = self.requires_token(node);
         let (scopes, mut invalid) = (std::mem::take(&mut self.scopes), Vec::new());
         for principal in clients.accounts().principals() {
             let had = scopes.get(&principal.token()).map_or(&[][..], Vec::as_slice);
             match self.token_of(node, principal) {
-                Ok(None) => {}
+                Ok(None) if principal == Principal::Root || !self.requires_token => {}
                 Ok(Some(token)) if had.iter().all(|entry| token.logs.contains(entry)) => {
                     self.watch(principal, token);
                 }
@@ -157,7 +184,7 @@ impl Authorizer {
     /// Whether only the server may append to this log, and nobody may delete it.
     #[inline]
     pub(super) fn is_audit_log(&mut self, node: &Node, log: LogId) -> bool {
-        self.options.requires_token() && self.audit_log.is(node.machine().logs(), log)
+        self.requires_token(node) && self.audit_log.is(node.machine().logs(), log)
     }
 
     /// Writes a request to the audit log, if it belongs there.
@@ -170,7 +197,7 @@ impl Authorizer {
         caller: Caller,
         request: &Request<'_>,
     ) -> Result<(), RequestError> {
-        let is_audited = self.options.requires_token();
+        let is_audited = self.requires_token(node);
         let Some(entry) = is_audited.then(|| AuditEntry::of(request, node)).flatten() else {
             return Ok(());
         };
@@ -194,7 +221,7 @@ impl Authorizer {
         caller: Caller,
         entry: &AuditEntry,
     ) -> Result<(), RequestError> {
-        if self.options.requires_token() {
+        if self.requires_token(node) {
             let by = self.name_of(node, caller.principal)?;
             self.audit_log.write(node, (caller.now, RequestHandle::NOBODY), (&by, from), entry)?;
         }

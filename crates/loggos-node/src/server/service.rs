@@ -164,7 +164,8 @@ impl Server {
     }
 
     /// The same server with these access requirements.
-    pub fn with_access(self, options: AccessOptions) -> Server {
+    pub fn with_access(mut self, options: AccessOptions) -> Server {
+        self.node.set_token_policy(options.token_policy());
         Server { authorizer: Authorizer::new(options, &self.node), ..self }
     }
 

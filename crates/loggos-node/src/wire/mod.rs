@@ -25,7 +25,7 @@ pub use loggos_protocol::{
 };
 pub(crate) use loggos_protocol::{META_SIZE_MAX, PAYLOAD_SIZE_MAX, WireError, push_timestamp};
 pub(crate) use peer::encode_alive;
-pub use peer::{Alive, Resources, decode_alive};
+pub use peer::{Alive, Resources, TokenPolicy, decode_alive};
 pub use peer::{decode_message, encode_message};
 
 /// Client requests and their responses.

@@ -321,6 +321,20 @@ pub struct Resources {
     pub has_cleaning_room: bool,
     /// The first slot that holds a record which the member still retains.
     pub first_needed: Slot,
+    pub token_policy: TokenPolicy,
+}
+
+/// What a node's own settings say about access tokens.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum TokenPolicy {
+    /// The node has not said yet, or its version does not report this.
+    #[default]
+    Unknown = 0,
+    /// The node has no root token, so it cannot serve a cluster that requires tokens.
+    Off = 1,
+    /// The node has a root token, and would serve anonymous clients too.
+    Optional = 2,
+    Required = 3,
 }
 
 impl Resources {
@@ -330,13 +344,16 @@ impl Resources {
     const NO_CLIENTS: u8 = 4;
     const SMALL_SEGMENTS: u8 = 8;
     const CLEANING_ROOM: u8 = 16;
+    /// The two bits above the flags hold the token policy.
+    const TOKEN_POLICY_SHIFT: u8 = 5;
 
     #[inline]
     pub(crate) fn has_shortage(&self) -> bool {
-        let Resources { has_no_clients, has_small_segments, .. } = *self;
+        let Resources { has_no_clients, has_small_segments, token_policy, .. } = *self;
         self.differs_urgently(&Resources {
             has_no_clients,
             has_small_segments,
+            token_policy,
             ..Resources::default()
         })
     }
@@ -353,7 +370,8 @@ impl Resources {
         let clients = if self.has_no_clients { Resources::NO_CLIENTS } else { 0 };
         let segments = if self.has_small_segments { Resources::SMALL_SEGMENTS } else { 0 };
         let cleaning = if self.has_cleaning_room { Resources::CLEANING_ROOM } else { 0 };
-        out.put_u8(memory | store | clients | segments | cleaning);
+        let tokens = (self.token_policy as u8) << Resources::TOKEN_POLICY_SHIFT;
+        out.put_u8(memory | store | clients | segments | cleaning | tokens);
         out.put_u64(self.append_bytes.unwrap_or(u64::MAX));
         out.put_u64(self.first_needed.0);
     }
@@ -377,6 +395,12 @@ impl Resources {
             has_no_clients: flags & Resources::NO_CLIENTS != 0,
             append_bytes: Some(fields.u64()?).filter(|bytes| *bytes != u64::MAX),
             first_needed: fields.slot()?,
+            token_policy: match (flags >> Resources::TOKEN_POLICY_SHIFT) & 3 {
+                0 => TokenPolicy::Unknown,
+                1 => TokenPolicy::Off,
+                2 => TokenPolicy::Optional,
+                _ => TokenPolicy::Required,
+            },
         })
     }
 }

@@ -21,7 +21,7 @@ use rustix::thread::{sched_getaffinity, sched_setaffinity};
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::task::{LocalSet, spawn_local};
 
-use super::Host;
+use super::Directories;
 
 /// The maximum number of blocking threads per worker, for calls to a shared directory.
 const BLOCKING_THREADS_MAX: usize = 16;
@@ -30,7 +30,7 @@ const UPLOAD_NICENESS: i32 = 5;
 
 /// A job, and the size that the worker's cache should have by now.
 type Submission = (TierJob, usize);
-type NewWorker = (TierLimits, UnboundedReceiver<Submission>, Outlet);
+type NewWorker = (TierLimits, Directories, UnboundedReceiver<Submission>, Outlet);
 
 thread_local! {
     /// This serving thread's helper threads for requests and upkeep. They exit when it does.
@@ -56,6 +56,7 @@ impl Outlet {
 
 pub struct TierThreads {
     limits: TierLimits,
+    directories: Directories,
     workers: [Option<UnboundedSender<Submission>>; 2],
     outlet: Outlet,
     results: mpsc::Receiver<(JobId, TierResult)>,
@@ -63,18 +64,23 @@ pub struct TierThreads {
 
 impl TierThreads {
     /// Creates a group's handle to the tier threads. `waker` wakes the group's thread.
-    pub fn new(cache_bytes: usize, waker: Waker) -> TierThreads {
+    pub fn new(cache_bytes: usize, directories: Directories, waker: Waker) -> TierThreads {
         let limits = TierLimits { cache_bytes, ..TierLimits::default() };
         let (sender, results) = mpsc::channel();
         let outlet = Outlet { results: sender, waker, counters: Arc::default() };
-        TierThreads { limits, workers: [None, None], outlet, results }
+        TierThreads { limits, directories, workers: [None, None], outlet, results }
     }
 
     fn send(&mut self, job: TierJob) -> io::Result<()> {
         let is_upkeep = job.task.is_upkeep();
         let worker = match &mut self.workers[usize::from(is_upkeep)] {
             Some(worker) => worker,
-            none => none.insert(start(is_upkeep, self.limits, self.outlet.clone())?),
+            none => none.insert(start(
+                is_upkeep,
+                self.limits,
+                self.directories.clone(),
+                self.outlet.clone(),
+            )?),
         };
         worker.send((job, self.limits.cache_bytes)).map_err(|_| io::Error::other("it has ended"))
     }
@@ -108,6 +114,7 @@ impl TierPort for TierThreads {
 fn start(
     is_upkeep: bool,
     limits: TierLimits,
+    directories: Directories,
     outlet: Outlet,
 ) -> io::Result<UnboundedSender<Submission>> {
     THREADS.with_borrow_mut(|threads| {
@@ -116,7 +123,9 @@ fn start(
             none => none.insert(start_thread(is_upkeep)?),
         };
         let (sender, jobs) = unbounded_channel();
-        thread.send((limits, jobs, outlet)).map_err(|_| io::Error::other("it has ended"))?;
+        thread
+            .send((limits, directories, jobs, outlet))
+            .map_err(|_| io::Error::other("it has ended"))?;
         Ok(sender)
     })
 }
@@ -134,8 +143,13 @@ fn start_thread(is_upkeep: bool) -> io::Result<UnboundedSender<NewWorker>> {
             _ = nice(UPLOAD_NICENESS);
         }
         LocalSet::new().block_on(&runtime, async {
-            while let Some((limits, jobs, outlet)) = workers.recv().await {
-                spawn_local(work(Worker::new(Rc::new(Host), limits), jobs, is_upkeep, outlet));
+            while let Some((limits, directories, jobs, outlet)) = workers.recv().await {
+                spawn_local(work(
+                    Worker::new(Rc::new(directories), limits),
+                    jobs,
+                    is_upkeep,
+                    outlet,
+                ));
             }
         });
     })?;

@@ -24,7 +24,7 @@ fn fetch(args: &MapArgs) -> Result<ClusterMap, CliError> {
         // The control group would count any token but the root token as a failed login.
         let status = timeout(CONTROL_TIMEOUT, client.status()).await;
         let is_open = matches!(status, Ok(Ok(status)) if !status.security.requires_token);
-        if !is_open && !client.has_root_token().await {
+        if !client.may_use_control_group(!is_open).await {
             warning!("this list comes from one node's copy of the map, and may be outdated");
             return Ok(cached);
         }

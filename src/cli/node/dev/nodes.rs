@@ -11,7 +11,7 @@ use loggos_bench::process::command_without_settings;
 use loggos_loadgen::local::stop_children;
 
 use super::layout::Layout;
-use crate::cli::args::KafkaPortArgs;
+use crate::cli::args::{InsecureArgs, KafkaPortArgs};
 use crate::cli::error::CliError;
 use crate::cli::process::own_executable;
 
@@ -37,6 +37,7 @@ impl Nodes {
         folder: &Path,
         layout: Layout,
         kafka: &[KafkaPortArgs],
+        insecure: InsecureArgs,
     ) -> Result<Nodes, CliError> {
         let members = layout.addresses(layout.port).into_iter().zip(1..);
         let members: Vec<_> = members.map(|(address, id)| format!("{id}={address}")).collect();
@@ -48,7 +49,7 @@ impl Nodes {
             let mut command = command_without_settings(&own_executable()?);
             command.args(["serve", "--http", &http, "--etcd", &etcd, "--data"]).arg(&data);
             command.args(kafka.get(number - 1).into_iter().flat_map(KafkaPortArgs::arguments));
-            command.arg("--preallocate-bytes=0");
+            command.arg("--preallocate-bytes=0").args(insecure.is_set().then_some("--insecure"));
             command.arg(format!("--exit-with-parent={}", std::process::id()));
             if !layout.is_founded {
                 command.args(["--format-cluster", "dev", "--format-members", &members.join(",")]);

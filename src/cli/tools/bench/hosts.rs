@@ -145,6 +145,7 @@ fn plan(args: &BenchArgs, workloads: &[Workload]) -> Vec<Step> {
         data
     ]);
     let placed = args.replicas.map(|count| format!(" --replicas={count}")).unwrap_or_default();
+    let placed = placed + if args.hosts.insecure { " --insecure" } else { "" };
     let mut steps = Vec::new();
     for (round, flags) in rounds {
         for size in sizes(args) {
@@ -338,6 +339,7 @@ fn setup(args: &BenchArgs, members: &[&Host]) -> Setup {
         retention_bytes: Some(room),
         accept_quorum: args.accept_quorum.map(usize::from),
         serve_flags: io.cloned().collect(),
+        is_insecure: args.hosts.insecure,
     }
 }
 

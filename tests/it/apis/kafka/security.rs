@@ -11,6 +11,25 @@ use super::client::{Kafka, batch, record, start};
 use crate::harness::{scratch_dir, wait_for};
 
 #[test]
+fn a_password_counts_even_where_none_is_required() {
+    let (cluster, brokers) = start(1, &[]);
+    let (actions, logs) = (vec![Action::Read], vec!["kafka/*".into()]);
+    let token = Token { name: "guest".into(), actions, logs, ..Token::default() };
+    let secret = cluster.client().create_token(&token).unwrap();
+    Kafka::connect(&brokers[0]).create_topic("orders", 1);
+    let mut guest = Kafka::connect(&brokers[0]);
+    assert_eq!(guest.log_in(secret.expose()), 0);
+    let denied = Code::TopicAuthorizationFailed.into();
+    assert_eq!(guest.produce("orders", 0, &batch(None, &[record(b"x")])), Err(denied));
+
+    cluster.client().revoke_token("guest").unwrap();
+    for invalid in [secret.expose(), "placeholder", ""] {
+        let failed = i16::from(Code::SaslAuthenticationFailed);
+        assert_eq!(Kafka::connect(&brokers[0]).log_in(invalid), failed);
+    }
+}
+
+#[test]
 fn tokens_are_required_scoped_and_revoked() {
     let (folder, root) = (scratch_dir(), Secret::of_random([7; 32]));
     let file = folder.path().join("root");

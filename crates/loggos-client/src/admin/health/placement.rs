@@ -92,7 +92,7 @@ async fn ask_control_group(
     status: &ClusterStatus,
 ) -> Option<bool> {
     let any = status.all_groups().iter().find_map(|group| group.newest())?;
-    if any.security.requires_token && !client.has_root_token().await {
+    if !client.may_use_control_group(any.security.requires_token).await {
         return None;
     }
     let known = client.link().addresses.welcome()?;

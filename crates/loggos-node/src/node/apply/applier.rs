@@ -33,6 +33,8 @@ enum Halt {
     Removed,
     /// Another process of this node is running.
     Duplicate,
+    /// The cluster requires access tokens, and the node has no root token.
+    NoRootToken,
 }
 
 /// The state machine, and the state derived from the applied slots.
@@ -243,6 +245,10 @@ impl Applier {
         self.halt = Some(Halt::Duplicate);
     }
 
+    pub(crate) fn halt_without_root_token(&mut self) {
+        self.halt = Some(Halt::NoRootToken);
+    }
+
     /// Whether the node must stop: see [`Applier::check`].
     pub(crate) fn is_halted(&self) -> bool {
         self.halt.is_some()
@@ -256,6 +262,7 @@ impl Applier {
             None => Ok(()),
             Some(Halt::Removed) => Err(NodeFailure::Removed { group }),
             Some(Halt::Duplicate) => Err(NodeFailure::Duplicate),
+            Some(Halt::NoRootToken) => Err(NodeFailure::NoRootToken),
             Some(Halt::NewerVersion(slot, error)) => {
                 Err(NodeFailure::NewerVersion { group, slot: *slot, error: *error })
             }

@@ -1,5 +1,5 @@
 //! Works out the next configuration from the members' progress: for an operator's change, for new
-//! addresses, after `loggos recover`, and for a higher feature level.
+//! addresses, after `loggos recover`, for a higher feature level, and for the token requirement.
 //!
 //! The planner changes nothing. `cluster.rs` decides when to ask it, and proposes the result.
 
@@ -16,13 +16,14 @@ use crate::node::membership::changes::{
 };
 use crate::node::peers::links::Peers;
 use crate::node::{NodeOptions, Rejection};
+use crate::wire::TokenPolicy;
 
 /// Thresholds of (number of logs, bytes of segments) from which the index should be loaded on
 /// demand. Beyond either pair, keeping all of it in memory noticeably costs memory and start time.
 const PAGED_FROM: [(usize, u64); 2] = [(16, 256 * MIB as u64), (0, 8192 * MIB as u64)];
 
-/// The leader's next step in recording new addresses.
-pub(super) enum AddressStep {
+/// The leader's next step in a change that follows from the members' settings.
+pub(super) enum AutomaticStep {
     Propose(Configuration),
     /// Propose a no-op, so that every member durably records that the current epoch has begun.
     EstablishEpoch,
@@ -33,6 +34,7 @@ pub(super) enum AddressStep {
 pub(super) struct ChangeTimers {
     compare_addresses_at: Instant,
     check_paging_at: Instant,
+    compare_token_policies_at: Instant,
 }
 
 impl ChangeTimers {
@@ -41,6 +43,15 @@ impl ChangeTimers {
         let is_due = !options.new_addresses.is_empty() && now >= self.compare_addresses_at;
         if is_due {
             self.compare_addresses_at = now + options.paxos.election_timeout;
+        }
+        is_due
+    }
+
+    /// Whether to call [`ChangePlanner::token_step`] now. If so, the timer restarts.
+    pub(super) fn take_token_check(&mut self, now: Instant, options: &NodeOptions) -> bool {
+        let is_due = now >= self.compare_token_policies_at;
+        if is_due {
+            self.compare_token_policies_at = now + options.paxos.heartbeat_interval;
         }
         is_due
     }
@@ -129,7 +140,7 @@ impl ChangePlanner<'_> {
 
     /// The next step in writing [`NodeOptions::new_addresses`] to the configuration. An address is
     /// written only once its member responds there.
-    pub(super) fn address_step(&self, now: Instant) -> Option<AddressStep> {
+    pub(super) fn address_step(&self, now: Instant) -> Option<AutomaticStep> {
         let identity = &self.options.identity;
         if identity.is_blank() || identity.epoch() != self.machine.epoch() {
             return None;
@@ -144,12 +155,33 @@ impl ChangePlanner<'_> {
         let would_forget = |of: MemberProgress| of.answers && of.held < current.epoch;
         if next != current && is_established(&current, &progress) {
             next.epoch.0 += 1;
-            Some(AddressStep::Propose(next))
+            Some(AutomaticStep::Propose(next))
         } else if current.members.iter().any(|member| would_forget(progress(member.node))) {
-            Some(AddressStep::EstablishEpoch)
+            Some(AutomaticStep::EstablishEpoch)
         } else {
             None
         }
+    }
+
+    /// The next step in turning the token requirement on or off, as the leader's `own` policy asks.
+    /// Every member must have the same policy, so that a single node with the wrong flags can
+    /// neither open the cluster nor lock its clients out.
+    pub(super) fn token_step(&self, now: Instant, own: TokenPolicy) -> Option<AutomaticStep> {
+        let mut next =
+            self.led_configuration().ok().filter(|_| !self.options.identity.is_blank())?;
+        let agrees = |node| {
+            node == self.core.id()
+                || self.peers.resources(node).is_some_and(|peer| peer.token_policy == own)
+        };
+        if !next.members.iter().all(|member| agrees(member.node)) {
+            return None;
+        }
+        if !is_established(&next, &|node| self.progress_of(now, node)) {
+            return Some(AutomaticStep::EstablishEpoch);
+        }
+        next.set_requires_tokens(own == TokenPolicy::Required);
+        next.epoch.0 += 1;
+        Some(AutomaticStep::Propose(next))
     }
 
     /// The configuration in which the survivors of `loggos recover` are the only members. `None`

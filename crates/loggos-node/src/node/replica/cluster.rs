@@ -20,12 +20,12 @@ use loggos_state::{CommandKind, configuration_of};
 use tracing::info;
 
 use super::Node;
-use super::change_planner::{AddressStep, ChangePlanner};
+use super::change_planner::{AutomaticStep, ChangePlanner};
 use crate::node::membership::changes::{ChangeRefusal, ChangeStep};
 use crate::node::membership::founding::{FOUNDING_SLOT, value_of};
 use crate::node::{NodeFailure, Rejection, RequestHandle};
 use crate::wire::status::MemberRole;
-use crate::wire::{Hello, HelloRole};
+use crate::wire::{Hello, HelloRole, TokenPolicy};
 
 impl Node {
     // ---- the founding of the cluster --------------------------------------------------------
@@ -158,11 +158,17 @@ impl Node {
             && self.may_propose()
             && self.log.has_reserve()
         {
-            match self.planner().address_step(now) {
-                Some(AddressStep::Propose(next)) => _ = self.propose_configuration(now, &next),
-                Some(AddressStep::EstablishEpoch) => self.establish_epoch(now),
-                None => {}
-            }
+            self.take_step(now, self.planner().address_step(now));
+        }
+        let policy = self.room.token_policy();
+        let opposite =
+            if self.requires_tokens() { TokenPolicy::Optional } else { TokenPolicy::Required };
+        if policy == opposite
+            && self.change_timers.take_token_check(now, &self.options)
+            && self.may_propose()
+            && self.log.has_reserve()
+        {
+            self.take_step(now, self.planner().token_step(now, policy));
         }
         if self.change_timers.is_paging_check_due(now) {
             let must_raise =
@@ -177,6 +183,14 @@ impl Node {
                 let why = "the log needs a paged index";
                 self.raise_to_founders_level(now, SUMMARY_FEATURE_LEVEL, why);
             }
+        }
+    }
+
+    fn take_step(&mut self, now: Instant, step: Option<AutomaticStep>) {
+        match step {
+            Some(AutomaticStep::Propose(next)) => _ = self.propose_configuration(now, &next),
+            Some(AutomaticStep::EstablishEpoch) => self.establish_epoch(now),
+            None => {}
         }
     }
 
@@ -270,6 +284,31 @@ impl Node {
         self.member_file.on_members_changed(identity);
         self.update_peers();
         self.tune_core();
+        self.check_token_policy();
+    }
+
+    /// Whether the newest known configuration requires access tokens.
+    #[inline]
+    pub(crate) fn requires_tokens(&self) -> bool {
+        self.options.identity.configuration.as_ref().is_some_and(|known| known.requires_tokens)
+    }
+
+    pub(crate) fn set_token_policy(&mut self, policy: TokenPolicy) {
+        self.room.set_token_policy(policy);
+        self.check_token_policy();
+    }
+
+    /// Without a root token, a node that became the leader would lock the operator out. Accepted
+    /// configurations count too, because a crash can erase the knowledge that they were chosen.
+    fn check_token_policy(&mut self) {
+        if self.room.token_policy() != TokenPolicy::Off {
+            return;
+        }
+        let held = self.held_configurations();
+        let newest = held.iter().chain(&self.identity().configuration).max_by_key(|of| of.epoch);
+        if newest.is_some_and(|known| known.requires_tokens) {
+            self.applier.halt_without_root_token();
+        }
     }
 
     fn update_peers(&mut self) {

@@ -295,7 +295,8 @@ impl Server {
                 return HandshakeOutcome::Stays;
             }
             let is_unknown = || self.authorizer.authenticate(&self.node, &client).is_none();
-            if options.requires_token() && client.has_credentials() && is_unknown() {
+            let must_prove = !self.authorizer.admits_anonymously(&self.node, &client);
+            if must_prove && client.has_credentials() && is_unknown() {
                 self.clients.delay(io.now(), conn, client);
             } else {
                 self.answer_client(io, conn, &client);
@@ -351,19 +352,20 @@ impl Server {
         }
     }
 
-    /// Welcomes, relays or rejects a client. A valid token restricts its client even if the node
-    /// requires no token.
+    /// Welcomes, relays or rejects a client. A token restricts its client even if the node requires
+    /// none.
     #[cold]
     fn answer_client<I: Io>(&mut self, io: &mut I, conn: ConnId, client: &ClientHello) {
         let (node, options) = (&self.node, self.authorizer.options());
         let identified = self.authorizer.authenticate(node, client);
         let needs_tokens = client.has_credentials() && identified != Some(Principal::Root);
-        if options.requires_token() && needs_tokens && self.lacks_tokens() {
+        let may_be_anonymous = self.authorizer.admits_anonymously(node, client);
+        if !may_be_anonymous && needs_tokens && self.lacks_tokens() {
             let text = format!("group {} is waiting for the access tokens", node.options().group);
             return self.clients.reply_quietly(io, conn, &refusal(RefuseReason::Starting, text));
         }
         let anybody = Principal::Address(Source::of(self.clients.address(conn)));
-        let Some(principal) = identified.or((!options.requires_token()).then_some(anybody)) else {
+        let Some(principal) = identified.or(may_be_anonymous.then_some(anybody)) else {
             return self.clients.reply_to_handshake(io, conn, &client.unauthenticated());
         };
         let token = self.authorizer.token_of(node, principal).expect("it was just identified");

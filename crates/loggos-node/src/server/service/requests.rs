@@ -675,7 +675,7 @@ impl Server {
         let failures = self.clients.failures();
         let security = SecurityStatus {
             requires_tls: self.authorizer.options().requires_tls,
-            requires_token: self.authorizer.options().requires_token(),
+            requires_token: self.authorizer.requires_token(&self.node),
             tokens: self.node.machine().tokens().count() as u32,
             ..self.clients.security_status()
         };
