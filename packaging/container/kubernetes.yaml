@@ -1,10 +1,11 @@
-# Three nodes. Push the image of the Containerfile, name it below, and found the cluster once:
+# Three nodes with TLS and access tokens. Push the image of the Containerfile, name it below, create
+# the Secrets loggos-tls and loggos-root as docs/containers.md shows, and found the cluster once:
 #
 #   kubectl apply -f kubernetes.yaml
 #   kubectl exec loggos-0 -- loggos init
 #
 # Changing `replicas` does not change the members, and a pod that has lost its volume is refused
-# until it joins as a new member: see docs/members.md. No port asks for TLS or a token: see docs/security.md.
+# until it joins as a new member: see docs/members.md.
 apiVersion: v1
 kind: Service
 metadata: { name: loggos }
@@ -58,6 +59,10 @@ spec:
           image: loggos
           env:
             - { name: LOGGOS_HTTP, value: "0.0.0.0:7480" }
+            - { name: LOGGOS_TLS_CA, value: /tls/ca.pem }
+            - { name: LOGGOS_ROOT_TOKEN_FILE, value: /auth/token }
+            # For the commands that an operator runs in the pod.
+            - { name: LOGGOS_TOKEN_FILE, value: /auth/token }
             - { name: NAMESPACE, valueFrom: { fieldRef: { fieldPath: metadata.namespace } } }
             # Clients learn the members' addresses, so they must resolve from other namespaces too.
             - { name: DOMAIN, value: "loggos.$(NAMESPACE).svc" }
@@ -66,15 +71,22 @@ spec:
           command: [sh, -ec]
           args:
             - |
+              node=$((${HOSTNAME##*-} + 1))
               [ -d "$LOGGOS_DATA" ] || loggos format --data "$LOGGOS_DATA" --cluster loggos \
-                  --node "$((${HOSTNAME##*-} + 1))" --members "$MEMBERS"
-              exec loggos serve
+                  --node "$node" --members "$MEMBERS"
+              exec loggos serve --tls-cert "/tls/node-$node.pem" --tls-key "/tls/node-$node.key"
           ports: [{ name: native, containerPort: 7400 }, { name: http, containerPort: 7480 }]
           startupProbe: { httpGet: { path: /healthz, port: http }, failureThreshold: 30 }
           livenessProbe: { httpGet: { path: /healthz, port: http }, timeoutSeconds: 5 }
           readinessProbe: { httpGet: { path: /readyz, port: http }, timeoutSeconds: 5 }
           resources: { requests: { cpu: "1", memory: 1Gi } }
-          volumeMounts: [{ name: data, mountPath: /data }]
+          volumeMounts:
+            - { name: data, mountPath: /data }
+            - { name: tls, mountPath: /tls, readOnly: true }
+            - { name: auth, mountPath: /auth, readOnly: true }
+      volumes:
+        - { name: tls, secret: { secretName: loggos-tls, defaultMode: 0440 } }
+        - { name: auth, secret: { secretName: loggos-root, defaultMode: 0440 } }
   volumeClaimTemplates:
     - metadata: { name: data }
       spec: { accessModes: [ReadWriteOnce], resources: { requests: { storage: 20Gi } } }

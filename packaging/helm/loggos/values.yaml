@@ -39,10 +39,12 @@ tolerations: []
 seccompProfile:
   type: RuntimeDefault
 
-# A Secret with ca.pem, and node-N.pem and node-N.key for each pod, from 1. It turns on TLS.
+# Required: a Secret with ca.pem, and node-N.pem and node-N.key for each pod, from 1.
 tlsSecret: ""
-# A Secret with a single root token under the key "token". It turns on access tokens.
+# Required: a Secret with a single root token under the key "token".
 rootTokenSecret: ""
+# Makes those Secrets optional. Without them, every pod in the Kubernetes cluster has full access.
+insecure: false
 
 # These give the pods access to a store. `loggos cluster set --tier URL` then turns tiering on.
 tier:

@@ -1,4 +1,7 @@
 {{- include "loggos.checkPlacement" . }}
+{{- if not (or .Values.insecure (and .Values.tlsSecret .Values.rootTokenSecret)) }}
+{{- fail "set tlsSecret and rootTokenSecret (see docs/containers.md), or insecure=true" }}
+{{- end }}
 {{- $placed := (.Values.placement).enabled -}}
 apiVersion: apps/v1
 kind: StatefulSet
@@ -102,6 +105,12 @@ spec:
             {{- if (.Values.kafka).enabled }}
             # Each broker advertises its member's host name.
             - { name: LOGGOS_KAFKA, value: "0.0.0.0:9092" }
+            {{- end }}
+            {{- if .Values.insecure }}
+            - { name: LOGGOS_INSECURE, value: "1" }
+            {{- end }}
+            {{- if (.Values.tier).existingClaim }}
+            - { name: LOGGOS_TIER_DIR, value: /tier }
             {{- end }}
             {{- if .Values.tlsSecret }}
             - { name: LOGGOS_TLS_CA, value: /tls/ca.pem }
