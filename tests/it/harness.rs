@@ -21,6 +21,7 @@ mod turns;
 
 use std::fs::{File, Permissions};
 use std::io::{Read, Write};
+use std::iter::repeat;
 use std::net::{TcpListener, TcpStream};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
@@ -382,6 +383,14 @@ impl Cluster {
         let count = self.nodes.len();
         (0..count).for_each(|index| self.start_node(index));
         self.found();
+        if secure::first_epoch() > 0 {
+            let groups = self.client().group_count().expect("the cluster answers");
+            for (node, group) in self.nodes.iter().flat_map(|of| repeat(of).zip(0..groups)) {
+                wait_for("tokens are required", || {
+                    node.status_of_group(group).filter(|status| status.epoch > 0)
+                });
+            }
+        }
         for index in 0..count {
             self.kill_node(index);
             // What a test looks for in a log is what its own starts say.

@@ -72,7 +72,11 @@ fn dead_member_is_replaced_in_every_group() {
 
     // Repeating it changes nothing.
     let again = command(&cluster.targets(), &replace).expect("it is done");
-    assert_eq!((&again["epoch"], &again["groups_differing"]), (&3.into(), &Value::Array(vec![])));
+    let epoch = harness::secure::first_epoch() + 3;
+    assert_eq!(
+        (&again["epoch"], &again["groups_differing"]),
+        (&epoch.into(), &Value::Array(vec![]))
+    );
 
     // The old disk comes back, and is told.
     cluster.start_node(2);
@@ -244,11 +248,13 @@ fn refused_change_says_why_and_changes_nothing() {
     let mut cluster = Cluster::start(3);
     let other = Cluster::start(1);
     other.wait_for_leader();
+    cluster.wait_until_equal();
     cluster.kill_node(2);
+    let epoch = harness::secure::first_epoch();
     for (line, why) in [
         ("member remove 2".to_owned(), "only 1 of the voters"),
         ("member remove 44".to_owned(), "never been a node 44"),
-        ("member remove 3 --if-epoch 7".to_owned(), "the epoch is 0"),
+        ("member remove 3 --if-epoch 7".to_owned(), &format!("the epoch is {epoch}")),
         ("member promote 5".to_owned(), "is not a member"),
         ("cluster set --accept-quorum 4".to_owned(), "the number of voters"),
         (format!("member add 4={} --timeout 2", free_address()), "does not answer"),
@@ -261,7 +267,7 @@ fn refused_change_says_why_and_changes_nothing() {
     let listed = command(&cluster.targets(), "member list").expect("a quorum runs");
     assert_eq!(
         (&listed["epoch"], &listed["members"][2]["state"]),
-        (&0.into(), &"unreachable".into())
+        (&epoch.into(), &"unreachable".into())
     );
     let (_, text) = command(&other.targets(), "member remove 1").expect_err("it is the last");
     assert!(text.contains("no voter would be left"), "{text}");

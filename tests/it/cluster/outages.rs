@@ -11,7 +11,7 @@ fn new_cluster_takes_keys_with_a_member_down_and_status_checks_its_quorum() {
     let targets = cluster.targets();
     let check = |flag| run(&["status", flag, "--target", &targets]).status.code();
     wait_for("it is healthy", || cluster.command("status --check healthy").ok());
-    assert_eq!(cluster.client().status().unwrap().epoch, 0);
+    assert_eq!(cluster.client().status().unwrap().epoch, secure::first_epoch());
 
     // The running processes have never seen node 3.
     (0..3).for_each(|index| cluster.kill_node(index));

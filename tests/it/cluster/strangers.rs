@@ -64,7 +64,8 @@ fn only_all_members_together_turn_tokens_on_or_off() {
     restart(&mut cluster, 1, &optional);
     wait_for_epoch(&cluster, 2);
     (0..3).for_each(|index| restart(&mut cluster, index, &[]));
-    cluster.client().append(&["anonymous"]).unwrap();
+    let anonymous = wait_for("the cluster is open", || connect(cluster.addresses(), None).ok());
+    anonymous.append(&["anonymous"]).unwrap();
 }
 
 #[test]

@@ -164,6 +164,11 @@ pub(crate) fn spawn<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static
     std::thread::spawn(inherit(work))
 }
 
+/// The epoch of a new cluster. Recording that tokens are required takes one.
+pub(crate) fn first_epoch() -> u32 {
+    KEYS.with_borrow(|keys| keys.is_some().into())
+}
+
 /// In place of the default options of a client.
 pub(crate) fn options() -> ClientOptions {
     KEYS.with_borrow(|keys| keys.as_ref().map(Keys::options).unwrap_or_default())
