@@ -1,6 +1,9 @@
 //! Data directories and backups that a release has written, which every later version must open.
 //! `tools/upgrade/make-stored-data` shows what the archives under `tests/data` contain.
 
+mod frames;
+mod placed;
+
 use std::path::Path;
 use std::process::Command;
 
@@ -9,8 +12,10 @@ use tempfile::TempDir;
 use crate::apis::kafka::client::{Kafka, batch, record};
 use crate::harness::{Cluster, free_address, loggos, run, scratch_dir, secure, wait_for};
 
-const RELEASES: [&str; 2] = ["023e4e8", "7e09f597"];
-const RELEASES_WITH_TIERS: [&str; 1] = ["7e09f597"];
+const RELEASES: [&str; 3] = ["023e4e8", "7e09f597", "0f74df4b"];
+const RELEASES_WITH_TIERS: [&str; 2] = ["7e09f597", "0f74df4b"];
+/// These also have a cluster at level 0, and the frames of their client.
+const RELEASES_WITH_PLACEMENT: [&str; 1] = ["0f74df4b"];
 
 fn unpack(release: &str) -> TempDir {
     let archive = format!("{}/tests/data/{release}.tar.gz", env!("CARGO_MANIFEST_DIR"));
@@ -71,6 +76,24 @@ fn directory_of_a_killed_node_opens_whole() {
         assert!(ask(&cluster, "kv get colour").contains("blue"));
         assert!(ask(&cluster, "token list").contains("reader"));
         assert_eq!(cluster.client().append(&["new"]).unwrap().first.0, 112);
+    }
+}
+
+#[test]
+fn cluster_at_the_lowest_level_opens_restores_and_is_finalized() {
+    for release in RELEASES_WITH_PLACEMENT {
+        let (dir, restored) = (unpack(release), Cluster::start(1));
+        let cluster = serve(&dir.path().join("lowest"), &[]);
+        assert_eq!(ask(&cluster, "read"), lines(11..=100));
+        assert_eq!(cluster.client().status().unwrap().feature_level, 0, "it can still roll back");
+        ask(&cluster, "cluster upgrade --finalize");
+        cluster.client().append(&["101"]).unwrap();
+        assert_eq!(ask(&cluster, "read"), lines(11..=101));
+
+        restored
+            .command(&format!("restore --from {}/lowest-backup", dir.path().display()))
+            .unwrap();
+        assert_eq!(ask(&restored, "read --from 10"), lines(11..=100));
     }
 }
 
