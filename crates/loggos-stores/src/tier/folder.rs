@@ -6,14 +6,15 @@
 //!   dropped next.
 //! - Objects are written and deleted only in the directory in which the owner marker was last read,
 //!   and never below a mount point whose share is gone.
+//! - As in a data directory, other users cannot read new files and folders.
 //!
 //! Each request opens the directory, checks it, and works relative to that handle. No handle
 //! outlives its request, so a share can be unmounted, and is found again when it returns.
 
-use std::fs::{self, File, Permissions};
+use std::fs::{self, DirBuilder, File, Permissions};
 use std::io::{self, ErrorKind, Read, Seek, SeekFrom, Write};
 use std::ops::Range;
-use std::os::unix::fs::PermissionsExt;
+use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -30,6 +31,9 @@ use crate::directory::{Directory, DirectoryId, Volatility};
 /// The timeout for each request, because a network file system may hang forever.
 const TIMEOUT: Duration = Duration::from_mins(1);
 const TEMPORARY_PREFIX: &str = ".tmp";
+/// The umask decides whether the group may write, which nodes with different user ids need.
+const FILE_MODE: u32 = 0o660;
+const FOLDER_MODE: u32 = 0o770;
 
 pub(super) struct Folder(Arc<Root>);
 
@@ -122,7 +126,7 @@ impl Root {
     /// Prepares the directory of a new tier.
     fn create(&self) -> io::Result<Directory> {
         // Only one level, so that a mistyped path or a missing mount is an error.
-        if let Err(error) = fs::create_dir(&self.path)
+        if let Err(error) = DirBuilder::new().mode(FOLDER_MODE).create(&self.path)
             && !self.path.is_dir()
         {
             return Err(error);
@@ -210,14 +214,17 @@ fn list(folder: &Path) -> io::Result<Vec<(String, u64)>> {
 fn write(directory: &Directory, name: &str, bytes: &[u8], mode: PutMode) -> io::Result<()> {
     let path = &directory.path().join(name);
     let folder = path.parent().expect("an object is in the tier's directory");
-    fs::create_dir_all(folder)?;
+    DirBuilder::new().recursive(true).mode(FOLDER_MODE).create(folder)?;
     if mode == PutMode::Unique {
         // Write under the final name, so that a file left by a crash is collected like any orphan.
         // Do not truncate, because a timed-out attempt may get here after its retry.
-        fill(&File::options().write(true).create(true).truncate(false).open(path)?, bytes)?;
+        fill(
+            &File::options().write(true).create(true).truncate(false).mode(FILE_MODE).open(path)?,
+            bytes,
+        )?;
     } else {
         let mut builder = tempfile::Builder::new();
-        builder.prefix(TEMPORARY_PREFIX).permissions(Permissions::from_mode(0o666));
+        builder.prefix(TEMPORARY_PREFIX).permissions(Permissions::from_mode(FILE_MODE));
         let temporary = builder.tempfile_in(folder)?;
         fill(temporary.as_file(), bytes)?;
         match mode {
