@@ -61,8 +61,9 @@ fn run_command_line() -> ExitCode {
     };
     let names = std::env::vars_os().filter_map(|(name, _)| name.into_string().ok());
     let names = Vec::from_iter(names.filter(|name| name.starts_with("LOGGOS_")));
-    for text in lints::warnings(&invocation, &names) {
-        warning!("{text}");
+    match lints::check(&invocation, &names) {
+        Ok(warnings) => warnings.iter().for_each(|text| warning!("{text}")),
+        Err(error) => return exit_code(Err(error)),
     }
     let default = match command {
         Command::Serve(_) | Command::Gateway(_) => "info",
