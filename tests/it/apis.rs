@@ -13,6 +13,7 @@ pub(crate) mod kafka;
 mod keys;
 mod large_appends;
 mod limits;
+mod lost_records;
 mod ndjson;
 mod parameters;
 mod public_paths;

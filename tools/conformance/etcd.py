@@ -75,7 +75,7 @@ def etcdctl(nodes):
     ctl("lease list", f"found 1 leases {lease}")
     file = WORK / "snapshot"
     ctl(f"snapshot save {file}", "Snapshot saved", command=[*base[:2], nodes.etcd[0], *as_root[3:]])
-    assert (kv(f"import {file} --space copy"), kv("get b --space copy")) == ("1\n", "0\n")
+    assert (kv(f"import {file} --space copy"), kv("get b --space copy")) == ("2\n", "0\n")
     ctl(f"lease revoke {lease}", "revoked")
     ctl(f"lease timetolive {lease}", "already expired")
     ctl(f"put leased x --lease {lease}", "lease not found", fails=True)

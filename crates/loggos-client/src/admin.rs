@@ -5,6 +5,7 @@ pub(crate) mod cluster_status;
 pub mod compaction;
 #[doc(hidden)]
 pub mod copy;
+mod erasing;
 pub(crate) mod founding;
 mod groups;
 pub mod health;

@@ -137,6 +137,12 @@ impl Client {
         Client { client: self.client.of_log(log), runtime: self.runtime.clone() }
     }
 
+    /// See [`crate::Client::with_lost_records`].
+    #[must_use]
+    pub fn with_lost_records(self) -> Client {
+        Client { client: self.client.with_lost_records(), ..self }
+    }
+
     /// The blocking version of [`crate::Client::of_group`].
     ///
     /// # Panics
@@ -200,6 +206,14 @@ impl Client {
     /// The same as for the async method.
     pub fn set_retention(&self, retention: Retention) -> Result<(), ClientError> {
         self.runtime.block_on(self.client.set_retention(retention))
+    }
+
+    /// The blocking version of [`crate::Client::force_retention`].
+    ///
+    /// # Errors
+    /// The same as for the async method.
+    pub fn force_retention(&self, retention: Retention) -> Result<(), ClientError> {
+        self.runtime.block_on(self.client.force_retention(retention))
     }
 
     /// The blocking version of [`crate::Client::trim`].

@@ -17,8 +17,8 @@ use tokio::time::{Instant, sleep, timeout_at};
 use loggos_protocol::{
     APPEND_RECORDS_MAX, ClusterId, Compression, ErrorCode, FenceGuard, FenceToken, GROUPS_MAX,
     GroupId, HUGE_FEATURE_LEVEL, HUGE_RECORD_BYTES_MAX, LARGE_APPEND_BYTES_MAX, LogConfig, LogId,
-    LogStatus, Position, ProducerBatch, RECORD_BYTES_MAX, ReadLevel, RefuseReason, Retention,
-    is_huge_record, push_record_parts,
+    LogStatus, Position, ProducerBatch, RECORD_BYTES_MAX, ReadLevel, RefuseReason, is_huge_record,
+    push_record_parts,
 };
 
 use crate::appending::appends::AppendRequest;
@@ -115,6 +115,8 @@ pub struct Client {
     log: LogId,
     /// How long an append may wait behind others that succeed. Zero adds nothing to its timeout.
     queue_timeout_ms: u32,
+    /// Whether reads return the placeholders of lost records.
+    accepts_lost: bool,
 }
 
 /// Why [`Client::perform`] failed to get a definite reply.
@@ -241,7 +243,7 @@ impl Client {
             idle_ids: IdleIds::default(),
             draws: AtomicU64::new(0),
         };
-        Client { inner: Arc::new(inner), log: LogId(0), queue_timeout_ms: 0 }
+        Client { inner: Arc::new(inner), log: LogId(0), queue_timeout_ms: 0, accepts_lost: false }
     }
 
     /// Closes the client's session, so that the cluster need not keep it until it times out. Waits
@@ -284,7 +286,7 @@ impl Client {
     /// # }
     /// ```
     pub fn of_log(&self, log: LogId) -> Client {
-        Client { inner: self.inner.clone(), log, queue_timeout_ms: 0 }
+        Client { log, queue_timeout_ms: 0, ..self.clone() }
     }
 
     /// Returns a client for a group, for calls that do not concern a log, such as
@@ -626,15 +628,6 @@ impl Client {
         }
     }
 
-    /// Sets the log's retention policy.
-    ///
-    /// # Errors
-    /// [`ClientError`]
-    pub async fn set_retention(&self, retention: Retention) -> Result<(), ClientError> {
-        retention.validate().map_err(ClientError::Options)?;
-        self.ask_done(&Operation::SetRetention { log: self.log, retention }).await
-    }
-
     /// Performs an operation whose reply carries no value.
     pub(crate) async fn ask_done(&self, operation: &Operation) -> Result<(), ClientError> {
         match self.ask(operation).await? {
@@ -643,20 +636,10 @@ impl Client {
         }
     }
 
-    /// Drops the log's records below `before`, or all records if `before` is beyond the tail.
-    /// Returns the position of the oldest retained record, or the tail if there is none. This
-    /// position never decreases, so it exceeds `before` if the log was already trimmed further.
-    ///
-    /// With a `fence`, the trim succeeds only if the log has not accepted a higher fencing token,
-    /// and it raises the fence to this token. An access token needs [`crate::Action::Append`] to
-    /// raise the fence in this way.
-    ///
-    /// A wrong position can empty the log, so prefer [`Client::trim_strict`] or
-    /// [`Client::trim_all`].
-    ///
-    /// # Errors
-    /// [`ClientError`], with [`ErrorCode::Fenced`] if the log has accepted a higher fencing token.
-    pub async fn trim(
+    /// Like [`Client::trim`], for a position that the caller has got from this log. One beyond the
+    /// tail drops all records.
+    #[doc(hidden)]
+    pub async fn trim_unchecked(
         &self,
         before: Position,
         fence: Option<FenceToken>,
@@ -717,7 +700,7 @@ impl Client {
         Ok(all)
     }
 
-    async fn list_logs_of_group(
+    pub(crate) async fn list_logs_of_group(
         &self,
         after: &str,
         logs_max: usize,
@@ -761,14 +744,15 @@ impl Client {
         } else {
             self.stable_position(level).await?
         };
-        find_time(timestamp_ms, tail, |position| self.read(position, options)).await
+        let log = self.clone().with_lost_records();
+        find_time(timestamp_ms, tail, |position| log.read(position, options)).await
     }
 
     /// Subscribes to the log starting at `from`. Every record is delivered once and in order, even
     /// across failures. If records are trimmed before delivery, the subscriber returns an error
     /// unless it is set to [skip them](Follower::skip_trimmed).
     pub fn follow(&self, from: Position) -> Follower {
-        Follower::new(self.link().clone(), self.log, from, self.inner.seed())
+        Follower::new(self.link().clone(), self.log, from, self.inner.seed(), self.accepts_lost)
     }
 
     /// The log's tail: the position that the next record will get.

@@ -56,6 +56,18 @@ pub enum ClientError {
     },
 }
 
+impl ClientError {
+    /// The error for a read of a record that only has a placeholder.
+    #[cfg(feature = "tokio")]
+    pub(crate) fn lost(position: Position) -> ClientError {
+        let text = format!(
+            "the record at position {position} is lost for good; continue after it, or read \
+             `with_lost_records`"
+        );
+        ClientError::Server { code: ErrorCode::Corrupted, text }
+    }
+}
+
 /// Why a read failed, for callers that treat an outage of the tier's store separately.
 #[cfg(feature = "tokio")]
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

@@ -32,7 +32,7 @@ pub trait StateMachine: Default {
 /// Why a replica cannot continue.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ReplicaError {
-    /// A read or a trim has failed. The call may be repeated.
+    /// A read or a trim has failed, or the next command is lost. The call may be repeated.
     #[error(transparent)]
     Client(#[from] ClientError),
     /// Appending a command, an effect or a snapshot failed. For an effect or a snapshot, the call
@@ -112,7 +112,7 @@ impl<M: StateMachine> Replica<M> {
             return Err(ReplicaError::EffectsDropped);
         }
         snapshot::write(&self.commands, self.next, self.written, self.machine.snapshot()).await?;
-        self.commands.trim(self.next, None).await?;
+        self.commands.trim_unchecked(self.next, None).await?;
         Ok(())
     }
 
@@ -166,7 +166,8 @@ impl<M: StateMachine> Replica<M> {
 
     /// Restores the state from the first complete snapshot that covers all records below `first`.
     async fn restore(&mut self, mut first: Position) -> Result<(), ReplicaError> {
-        let found = snapshot::find(&self.commands, &mut first)
+        // The snapshot may cover records that were lost.
+        let found = snapshot::find(&self.commands.clone().with_lost_records(), &mut first)
             .await?
             .ok_or(ReplicaError::NoSnapshot(first))?;
         self.machine = M::restore(&found.bytes).ok_or(ReplicaError::NoSnapshot(first))?;

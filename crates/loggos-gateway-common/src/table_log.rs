@@ -137,7 +137,8 @@ impl TableLog {
             let options = ReadOptions { records_max: READ_FOR_COPY, ..ReadOptions::default() };
             return self.client.read_stored(self.next, options).await;
         }
-        Ok(self.client.read(self.next, ReadOptions::default()).await?.into())
+        let log = self.client.clone().with_lost_records();
+        Ok(log.read(self.next, ReadOptions::default()).await?.into())
     }
 
     /// Appends records if the log still ends at [`TableLog::next`], and moves past them. They are
@@ -208,6 +209,6 @@ impl TableLog {
     /// Trims the records below `before`, and returns the log's new first position. Their
     /// replacements must already be durable.
     pub async fn trim(&self, before: Position) -> Result<Position, ClientError> {
-        self.client.trim(before, self.fence).await
+        self.client.trim_unchecked(before, self.fence).await
     }
 }

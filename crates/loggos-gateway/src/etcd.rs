@@ -10,6 +10,7 @@ mod cluster;
 mod context;
 mod duplicates;
 mod error;
+pub mod export;
 mod feed;
 mod format;
 mod health;

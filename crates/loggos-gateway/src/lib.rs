@@ -20,6 +20,8 @@ mod serving;
 pub use common::limits::CONNECTIONS_MAX;
 pub use common::options::{Api, ExtraOptions, GatewayOptions, HttpsOptions};
 pub use common::origin::AllowedOrigin;
+#[doc(hidden)]
+pub use etcd::export as key_export;
 pub use etcd::{RemoteError, RemoteEtcd, SnapshotLine};
 pub use json::keys::key_json;
 pub use serving::server::{Gateway, StopHandle};

@@ -84,7 +84,7 @@ impl MapStore {
         }
         if map.version.is_multiple_of(VERSIONS_KEPT) {
             // If this fails, the next trim makes up for it.
-            drop(self.control.trim(Position(map.version - VERSIONS_KEPT), None).await);
+            drop(self.control.trim_unchecked(Position(map.version - VERSIONS_KEPT), None).await);
         }
         Ok(true)
     }

@@ -123,6 +123,12 @@ impl<'a> RecordParts<'a> {
         self.headers.iter().find_map(|(name, value)| (name == KEY_HEADER).then_some(value))
     }
 
+    /// Whether this is the placeholder of a lost record: it has no body, and the [`LOST_HEADER`].
+    #[inline]
+    pub fn is_lost(&self) -> bool {
+        self.body.is_empty() && self.headers.iter().any(|(name, _)| name == LOST_HEADER)
+    }
+
     /// Whether the record has no body, and the [`TOMBSTONE_HEADER`].
     pub fn is_tombstone(&self) -> bool {
         self.body.is_empty() && self.headers.iter().any(|(name, _)| name == TOMBSTONE_HEADER)

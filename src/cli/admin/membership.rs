@@ -102,17 +102,17 @@ pub(crate) fn run_cluster(command: &ClusterCommand) -> Result<(), CliError> {
             note!("The cluster follows the clocks of its members.");
             Ok(())
         }
-        ClusterCommand::Upgrade { finalize: false, change: args } => {
+        ClusterCommand::Upgrade { finalize: false, change: args, .. } => {
             let client = connect(&args.target)?;
             announce_compaction(&client, "--finalize");
             list(&client, Output::stdout(), args.json)
         }
-        ClusterCommand::Upgrade { finalize: true, change: args } => finalize(args),
+        ClusterCommand::Upgrade { finalize: true, yes, change: args } => finalize(args, *yes),
     }
 }
 
 /// Raises the feature level, and starts the compaction of the topics that were announced before.
-fn finalize(args: &ChangeArgs) -> Result<(), CliError> {
+fn finalize(args: &ChangeArgs, is_confirmed: bool) -> Result<(), CliError> {
     let mut topics = Vec::new();
     apply(args, |client| {
         let listing = Listing::ask(client)?;
@@ -121,8 +121,12 @@ fn finalize(args: &ChangeArgs) -> Result<(), CliError> {
         if level >= compaction::FEATURE_LEVEL {
             topics = announce_compaction(client, "--finalize");
         }
-        if !topics.is_empty() && confirm::is_interactive() {
-            confirm::ask("Finalize the upgrade?")?;
+        if !topics.is_empty() {
+            confirm::require(
+                "finalizing deletes older records of these topics",
+                "--yes",
+                is_confirmed,
+            )?;
         }
         Ok(vec![MemberChange::RaiseFeatureLevel(level)])
     })?;
@@ -196,7 +200,7 @@ fn apply(
         }
     };
     let steps = steps(&client)?;
-    warn_if_learner_votes(&client, &steps);
+    refuse_voter_as_learner(&client, &steps)?;
     client.change_members(&steps, options, on_wait).map_err(|error| {
         match CliError::operation(&error) {
             CliError { exit: Exit::Unknown, message } => {
@@ -213,13 +217,15 @@ fn apply(
 }
 
 /// Adding a member again changes nothing, so `--learner` does not take its vote away.
-fn warn_if_learner_votes(client: &Client, steps: &[MemberChange]) {
+fn refuse_voter_as_learner(client: &Client, steps: &[MemberChange]) -> Result<(), CliError> {
     if let Some(MemberChange::Add(Member { node, votes: false, .. })) = steps.first()
         && let Ok(status) = client.status()
         && status.members.iter().any(|of| of.id == node.0 && of.role == MemberRole::Voter)
     {
-        warning!("node {node} is already a voter and stays one; see `loggos member demote`");
+        let text = format!("node {node} is already a voter; see `loggos member demote`");
+        return Err(CliError::failed(text));
     }
+    Ok(())
 }
 
 /// What `member list --json` prints: the configuration of group 0. With placement on, the members

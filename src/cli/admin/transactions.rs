@@ -36,13 +36,17 @@ pub(crate) fn run(args: &TransactionsArgs) -> Result<(), CliError> {
         output.line(&format!("aborted the transaction of {id:?}"))?;
         return output.flush();
     }
-    for group in status.all_groups().iter().filter(|group| group.leader.is_none()) {
-        warning!("group {} has no leader, and is left out", group.group.unwrap_or(0));
-    }
     for open in &open {
         if args.json { output.json(open)? } else { output.line(&describe(open))? }
     }
-    output.flush()
+    output.flush()?;
+    match status.all_groups().iter().find(|group| group.leader.is_none()) {
+        Some(group) => Err(CliError::failed(format!(
+            "the list is incomplete, because group {} has no leader",
+            group.group.unwrap_or(0)
+        ))),
+        None => Ok(()),
+    }
 }
 
 /// Describes a transaction in one line. Its id is quoted, because clients choose it.

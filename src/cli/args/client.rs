@@ -16,7 +16,7 @@ use loggos_protocol::Compression;
 use super::super::error::CliError;
 use super::TimeOfDay;
 use super::target::TargetParser;
-use super::units::{Limit, age, bytes_in, count, size, timeout};
+use super::units::{Limit, bytes_in, count, retention_age, retention_size, timeout};
 use crate::cli::admin::members::HostPort;
 
 /// The first node of `loggos dev`.
@@ -131,9 +131,9 @@ pub(crate) struct AppendArgs {
     /// Give each record this header; may be repeated
     #[arg(long = "header", value_name = "K=V", value_parser = header)]
     pub headers: Vec<(String, String)>,
-    /// Give each record this client timestamp, in milliseconds since 1970 [default: none; only the
-    /// arrival time is stored]
-    #[arg(long, value_name = "MS")]
+    /// Give each record this client timestamp, in milliseconds since 1970. One that looks like
+    /// another unit needs the suffix `ms` [default: none; only the arrival time is stored]
+    #[arg(long, value_name = "MS", value_parser = |text: &str| text.trim_end_matches("ms").parse::<u64>())]
     pub timestamp: Option<u64>,
     /// Compress the records on the network and on disk: none, lz4 or zstd.
     /// The first use raises the cluster's feature level to at least 3
@@ -171,7 +171,7 @@ With --json, each line is one object:
   {\"position\":7,\"timestamp_ms\":1700000000000,\"client_timestamp_ms\":null,
    \"headers\":[{\"name\":\"key\",\"value\":\"k\"}],\"value\":\"text\"}
 timestamp_ms is the arrival time, and client_timestamp_ms is set by the writer. Bytes that are
-not UTF-8 are printed as \"value_hex\":\"ff00\".";
+not UTF-8 are printed as \"value_hex\":\"ff00\". A lost record has \"lost\":true and no value.";
 
 /// The flags of `loggos read`.
 #[derive(Debug, Args)]
@@ -183,7 +183,8 @@ pub(crate) struct ReadArgs {
     /// Which log to read.
     #[command(flatten)]
     pub log: LogNameArgs,
-    /// The first position to print; exit with 3 if it was trimmed [default: the oldest record]
+    /// The first position to print; exit with 3 if it was trimmed, or is beyond the tail without
+    /// --follow [default: the oldest record]
     #[arg(long, value_name = "P")]
     pub from: Option<u64>,
     /// Start at the first record that arrived at or after this time: an age (90s, 30m, 2h, 7d), a
@@ -206,6 +207,10 @@ pub(crate) struct ReadArgs {
     /// If the next record was trimmed, skip to the oldest remaining one [default: exit with 3]
     #[arg(long)]
     pub skip_trimmed: bool,
+    /// Leave out the records that an operator has given up as lost [default: exit with 3, or mark
+    /// them in --json]
+    #[arg(long)]
+    pub skip_lost: bool,
     /// The consistency level; `local` may return stale data
     #[arg(long, value_enum, default_value_t = ReadLevel::ReadIndex)]
     pub level: ReadLevel,
@@ -233,12 +238,13 @@ impl ReadArgs {
 /// How much of a log is kept.
 #[derive(Clone, Copy, Debug, Args)]
 pub(crate) struct RetentionArgs {
-    /// Keep records for this long: 90s, 30m, 12h, 7d, or none for no limit. A bare number means
-    /// seconds [default: none]
-    #[arg(long, value_name = "TIME", value_parser = age)]
+    /// Keep records for this long: 90s, 30m, 12h, 7d, or none for no limit. Less than a day
+    /// needs a unit [default: none]
+    #[arg(long, value_name = "TIME", value_parser = retention_age)]
     pub(crate) retention_age: Option<Limit>,
-    /// Keep this many bytes of the newest records: 500M, 10G, or none for no limit [default: none]
-    #[arg(long, value_name = "BYTES", value_parser = size)]
+    /// Keep this many bytes of the newest records: 500M, 10G, or none for no limit. Less than 1M
+    /// needs a unit [default: none]
+    #[arg(long, value_name = "BYTES", value_parser = retention_size)]
     pub(crate) retention_bytes: Option<Limit>,
     /// Keep this many of the newest records, or none for no limit [default: none]
     #[arg(long, value_name = "N", value_parser = count)]
@@ -286,7 +292,8 @@ pub(crate) enum LogCommand {
         #[arg(long)]
         json: bool,
     },
-    /// Creates a log and prints its number; an existing log is left unchanged
+    /// Creates a log and prints its number. An existing log is left unchanged; exits with 3 if it
+    /// differs from the given settings
     Create {
         /// The name of the log: letters, digits, `.`, `-`, `_`, and `/` between its parts
         name: String,
@@ -297,9 +304,9 @@ pub(crate) enum LogCommand {
         #[arg(long, value_name = "BYTES",
               value_parser = bytes_in(0..=u32::MAX.into()).map(|bytes| bytes as u32))]
         record_bytes_max: Option<u32>,
-        /// Exit with 3 if the log exists with other settings than those given [default: warn]
-        #[arg(long)]
-        strict: bool,
+        /// Has no effect: other settings are always reported
+        #[arg(long = "strict", hide = true)]
+        _strict: bool,
         /// Let the cluster choose the log's group, if placement has added groups
         #[arg(long)]
         spread: bool,
@@ -332,7 +339,7 @@ pub(crate) enum LogCommand {
         /// Stop compacting the log. Its gaps stay
         #[arg(long, conflicts_with = "CompactionArgs")]
         no_compact: bool,
-        /// Do not ask for confirmation at a terminal
+        /// Apply a retention or a compaction that deletes records which the log holds now
         #[arg(long)]
         yes: bool,
         /// Print a JSON object
@@ -363,7 +370,7 @@ pub(crate) enum LogCommand {
     Delete {
         /// The name of the log
         name: String,
-        /// Do not ask for confirmation at a terminal
+        /// Delete the log even if it holds records
         #[arg(long)]
         yes: bool,
         /// Which cluster to connect to.
@@ -415,15 +422,12 @@ pub(crate) struct FenceArgs {
 }
 
 const TRIM_EXAMPLES: &str = "Examples:
-  loggos trim --log orders --before 1000000 --strict
+  loggos trim --log orders --before 1000000
   loggos trim --log orders --all
 
 Prints the position of the oldest remaining record: --before, or more if the log was already
-trimmed further. Repeating a strict trim is safe. Exits with 3 if the log was not trimmed, and
-with 4 if the outcome is unknown.
-
-Without --strict, a position beyond the tail drops all records. The command then asks for
-confirmation in a terminal, and otherwise prints a warning.";
+trimmed further. Repeating a trim is safe. Exits with 3 if the log was not trimmed, as when the
+position is beyond the tail, and with 4 if the outcome is unknown.";
 
 /// The flags of `loggos trim`.
 #[derive(Debug, Args)]
@@ -438,9 +442,9 @@ pub(crate) struct TrimArgs {
     /// The first position to keep
     #[arg(long, value_name = "P", required_unless_present = "all")]
     pub before: Option<u64>,
-    /// Exit with 3 if --before is beyond the tail, instead of dropping all records
-    #[arg(long)]
-    pub strict: bool,
+    /// Has no effect: a position beyond the tail is always refused
+    #[arg(long = "strict", hide = true)]
+    _strict: bool,
     /// Drop all records, without asking
     #[arg(long, conflicts_with = "before")]
     pub all: bool,

@@ -66,7 +66,7 @@ pub(crate) enum TopicsCommand {
         /// Return this setting to its default
         #[arg(long, value_name = "NAME")]
         unset: Vec<String>,
-        /// Change the retention without asking at a terminal
+        /// Change the retention or the cleanup policy even if the topic has records
         #[arg(long)]
         yes: bool,
     },
@@ -77,7 +77,7 @@ pub(crate) enum TopicsCommand {
         /// Which cluster to connect to.
         #[command(flatten)]
         target: TargetArgs,
-        /// Delete the records without asking at a terminal
+        /// Delete the topic even if it has records
         #[arg(long)]
         yes: bool,
     },

@@ -15,6 +15,13 @@ pub(crate) struct ImportArgs {
     /// Copy from a running etcd, such as `https://10.0.0.1:2379`
     #[arg(id = "endpoint", long = "from-etcd", value_name = "ENDPOINT")]
     pub from_etcd: Option<String>,
+    /// Accept a copy that lacks the changes that etcd's clients made during the import
+    #[arg(long, requires = "endpoint")]
+    pub allow_stale: bool,
+    /// Accept a snapshot of version 0.3.0 or earlier. Its keys get new revisions, so fencing tokens
+    /// start over, and keys with a lease are left out
+    #[arg(long, conflicts_with = "endpoint")]
+    pub without_revisions: bool,
     /// How to connect to etcd.
     #[command(flatten)]
     pub etcd: EtcdArgs,

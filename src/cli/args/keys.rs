@@ -18,7 +18,7 @@ pub(super) const KV_EXAMPLES: &str = "Examples:
   loggos kv get config/ --prefix
   loggos kv txn --if 'value(config/colour)=blue' --then 'put config/colour green'
   loggos kv watch config/ --prefix
-  loggos kv del config/ --prefix --strict";
+  loggos kv del config/ --prefix";
 
 /// One key, or all that begin with it.
 #[derive(Debug, Args)]
@@ -43,13 +43,12 @@ pub(crate) struct DeleteArgs {
     /// The key, or the key prefix with --prefix
     #[arg(required_unless_present = "all")]
     key: Option<OsString>,
-    /// Delete all keys that start with KEY. If KEY is empty, ask for confirmation in a terminal,
-    /// and otherwise print a warning
+    /// Delete all keys that start with KEY, which must not be empty
     #[arg(long)]
     prefix: bool,
-    /// Exit with 3 if the prefix is empty, instead of deleting all keys
-    #[arg(long)]
-    pub strict: bool,
+    /// Has no effect: an empty prefix is always refused
+    #[arg(long = "strict", hide = true)]
+    _strict: bool,
     /// Delete all keys of the key space, without asking
     #[arg(long, conflicts_with_all = ["key", "prefix"])]
     all: bool,
@@ -188,9 +187,8 @@ pub(crate) enum KvCommand {
     },
     /// Imports keys from etcd or from a file, and prints their number
     ///
-    /// Keys from etcd or from `loggos kv export` keep their revisions and leases. They need an
-    /// empty key space, and appear all at once. A Loggos snapshot taken with `etcdctl snapshot
-    /// save` is added to the existing keys with new revisions, except for keys that have a lease.
+    /// The file comes from `loggos kv export`, or from `etcdctl snapshot save` against Loggos. The
+    /// keys keep their revisions and leases. They need an empty key space, and appear all at once.
     Import(ImportArgs),
     /// Exports all keys and leases as of one revision, as JSON lines or to etcd
     Export(ExportArgs),

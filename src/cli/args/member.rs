@@ -177,6 +177,9 @@ pub(crate) enum ClusterCommand {
         /// support it. This cannot be undone
         #[arg(long)]
         finalize: bool,
+        /// Finalize even if that starts the compaction of Kafka topics that have kept all records
+        #[arg(long, requires = "finalize")]
+        yes: bool,
         #[command(flatten)]
         change: ChangeArgs,
     },

@@ -58,6 +58,22 @@ pub(super) fn size(text: &str) -> Result<Limit, String> {
     limit(text, bytes(text), "a size above 0, such as 4096, 500M or 10G")
 }
 
+/// Like [`age`], but a short age needs its unit: `7` is more likely to mean days than seconds.
+pub(super) fn retention_age(text: &str) -> Result<Limit, String> {
+    match item::<u64>(text) {
+        Ok(bare @ 1..86_400) => Err(format!("add a unit, as in {bare}d or {bare}s")),
+        _ => age(text),
+    }
+}
+
+/// Like [`size`], but a small size needs its unit: `10` is more likely to mean gigabytes.
+pub(super) fn retention_size(text: &str) -> Result<Limit, String> {
+    match item::<f64>(text) {
+        Ok(bare @ 1.0..1_000_000.0) => Err(format!("add a unit, as in {bare}G or {bare}B")),
+        _ => size(text),
+    }
+}
+
 /// A limit without a unit.
 pub(super) fn count(text: &str) -> Result<Limit, String> {
     limit(text, loggos_flags::number(text).ok(), "a whole number above 0")

@@ -137,9 +137,11 @@ fn append_lines(
             "the input is empty: nothing was appended, and the log was not fenced with token \
              {token}; `loggos log fence` raises a fence without a record"
         ))),
-        (None, _) if lines_appended == 0 && conditions.if_tail.is_some() => {
-            warning!("the input is empty, so --if-tail was not checked");
-            Ok(())
+        (None, _) if let Some(expected) = conditions.if_tail.filter(|_| lines_appended == 0) => {
+            match client.tail(ReadLevel::ReadIndex).map_err(CliError::failed)? {
+                tail if tail == expected => Ok(()),
+                tail => Err(after(0, describe(&AppendError::TailMoved { tail }))),
+            }
         }
         (None, _) => Ok(()),
     }

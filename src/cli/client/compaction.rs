@@ -56,8 +56,7 @@ pub(super) fn set_if_new(
     })
 }
 
-/// Applies the flags of `log set`. At a terminal, asks before a log with records is first
-/// compacted.
+/// Applies the flags of `log set`. Compacting a log that has records needs confirmation.
 pub(super) fn change(
     client: &Client,
     log: &LogStatus,
@@ -69,11 +68,7 @@ pub(super) fn change(
     if present.is_none() && log.first < log.tail {
         let effect =
             format!("compaction deletes all but the latest record of each key in {:?}", log.name);
-        if !is_confirmed && confirm::is_interactive() {
-            confirm::ask(&format!("{effect}. Turn it on?"))?;
-        } else {
-            note!("loggos: {effect}");
-        }
+        confirm::require(&effect, "--yes", is_confirmed)?;
     }
     set(client, log, wanted)
 }

@@ -19,12 +19,18 @@ pub(crate) fn is_interactive() -> bool {
 /// # Errors
 /// Exit 3 otherwise.
 pub(crate) fn require(effect: &str, flag: &str, is_given: bool) -> Result<(), CliError> {
-    if is_given {
-        Ok(())
-    } else if is_interactive() {
+    if is_given { Ok(()) } else { refuse_slip(effect, &format!("add {flag} if you mean that")) }
+}
+
+/// Lets a command go on with a destructive `effect` only if a person agrees.
+///
+/// # Errors
+/// Exit 3 otherwise. A script gets the `advice`.
+pub(crate) fn refuse_slip(effect: &str, advice: &str) -> Result<(), CliError> {
+    if is_interactive() {
         ask(&format!("{effect}. Continue?"))
     } else {
-        Err(CliError::failed(format!("{effect}; add {flag} if you mean that")))
+        Err(CliError::failed(format!("{effect}; {advice}")))
     }
 }
 

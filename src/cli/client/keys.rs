@@ -2,7 +2,6 @@
 
 mod etcd;
 mod export;
-mod export_file;
 mod import;
 mod spaces;
 
@@ -22,9 +21,6 @@ use super::txn_syntax::Syntax;
 use crate::cli::args::{ExportArgs, ImportArgs, KvCommand};
 use crate::cli::error::CliError;
 use crate::cli::output::Output;
-
-/// The TTL given to a key lease that expired during a copy, so that watchers see its keys deleted.
-const ENDED_LEASE_TTL_S: u64 = 1;
 
 impl From<KvError> for CliError {
     fn from(error: KvError) -> CliError {
@@ -77,7 +73,11 @@ async fn run_in(
             let deleted = match keys.range() {
                 None => space.delete_all().await?,
                 Some(range) if range == KeyRange::prefix("") => {
-                    delete_by_empty_prefix(space, &at.space, keys.strict).await?
+                    let name = &at.space;
+                    let effect =
+                        format!("an empty prefix deletes all keys of the key space {name:?}");
+                    confirm::refuse_slip(&effect, "use --all if you mean that")?;
+                    space.delete_all().await?
                 }
                 Some(range) => space.delete(range).await?,
             };
@@ -121,32 +121,14 @@ async fn run_in(
     }
 }
 
-/// An empty prefix is often a variable that was never set, but scripts also use it on purpose.
-async fn delete_by_empty_prefix(
-    space: &KeySpace,
-    name: &str,
-    is_strict: bool,
-) -> Result<u64, CliError> {
-    if is_strict {
-        return Err(CliError::failed("the prefix is empty; use --all to delete all keys"));
-    }
-    if confirm::is_interactive() {
-        confirm::ask(&format!("the prefix is empty. Delete all keys of the key space {name:?}?"))?;
-        return Ok(space.delete_all().await?);
-    }
-    let deleted = space.delete_all().await?;
-    note!(
-        "loggos: warning: the prefix is empty, so all keys of the key space {name:?} were deleted; \
-         use --all if you mean that, or --strict to refuse it"
-    );
-    Ok(deleted)
-}
-
 fn read_value() -> Result<Vec<u8>, CliError> {
     let mut value = Vec::new();
     let read = std::io::stdin().take(LARGE_VALUE_BYTES_MAX as u64 + 1).read_to_end(&mut value);
     if matches!(read, Ok(0)) {
-        warning!("there is no VALUE and standard input is empty, so the value is empty");
+        // An unquoted variable that was never set leaves no argument.
+        return Err(CliError::usage(
+            "there is no VALUE and standard input is empty; give '' to store an empty value",
+        ));
     }
     read.map(|_| value).map_err(|error| CliError::failed(format!("standard input: {error}")))
 }

@@ -40,31 +40,17 @@ pub(crate) fn trim(args: &TrimArgs) -> Result<(), CliError> {
     output.flush()
 }
 
-/// A position beyond the tail is often a mistake, but scripts also use one to empty a log.
+/// A position beyond the tail is usually a slip, such as a timestamp.
 fn trim_before(client: &Client, before: Position, args: &TrimArgs) -> Result<Position, CliError> {
     let (name, fence) = (args.log.name(), args.fence.map(FenceToken));
-    let trim = |before| client.trim(before, fence).map_err(|error| CliError::operation(&error));
-    if !args.strict && !confirm::is_interactive() {
-        let first = trim(before)?;
-        if first < before {
-            note!(
-                "loggos: warning: position {before} is beyond the tail, which is {first}, so all \
-                 records of the log {name:?} were dropped; use --all if you mean that, or --strict \
-                 to refuse it"
-            );
-        }
-        return Ok(first);
-    }
     match client.trim_strict(before, fence) {
         Ok(first) => Ok(first),
         Err(TrimError::Client(error)) => Err(CliError::operation(&error)),
-        Err(error) if args.strict => {
-            Err(CliError::failed(format!("{error}; use --all to drop all records")))
-        }
         Err(error @ TrimError::BeyondTail { tail, .. }) => {
-            confirm::ask(&format!("{error}. Drop all records of the log {name:?}?"))?;
+            let effect = format!("{error}, so this drops all records of the log {name:?}");
+            confirm::refuse_slip(&effect, "use --all if you mean that")?;
             // Records that were appended while the question was open are kept.
-            trim(tail)
+            client.trim(tail, fence).map_err(|error| CliError::operation(&error))
         }
     }
 }
@@ -82,10 +68,10 @@ pub(crate) fn run(args: &LogArgs) -> Result<(), CliError> {
             name,
             target,
             record_bytes_max,
-            strict,
             spread,
             retention,
             compaction,
+            ..
         } => {
             compaction.apply(None)?;
             let mut config = LogConfig::named(name);
@@ -114,13 +100,10 @@ pub(crate) fn run(args: &LogArgs) -> Result<(), CliError> {
                     "the log {name:?} already exists; `loggos log set` changes its compaction"
                 )));
             }
-            match checked {
-                Err(error) if !strict => warning!("{error}"),
-                Ok(()) if config.retention != Retention::default() => {
-                    let limits = retention::describe(config.retention);
-                    note!("loggos: the log {name:?} has a retention of {limits}");
-                }
-                checked => checked?,
+            checked?;
+            if config.retention != Retention::default() {
+                let limits = retention::describe(config.retention);
+                note!("loggos: the log {name:?} has a retention of {limits}");
             }
             output.set_effect(format!("the log {:?} was created", config.name));
             output.line(&log.to_string())?;
@@ -138,7 +121,7 @@ pub(crate) fn run(args: &LogArgs) -> Result<(), CliError> {
         } => {
             let sets_local = *inherit_local_retention || !local.is_empty();
             if retention.is_empty() && !sets_local && compaction.is_empty() && !no_compact {
-                warning!("no setting was given, so the log stays as it is");
+                return Err(CliError::usage("no setting was given; see `loggos log set --help`"));
             }
             let client = connect(target)?;
             let found = find_log(&client, name)?;
@@ -148,7 +131,7 @@ pub(crate) fn run(args: &LogArgs) -> Result<(), CliError> {
             let (is_given, retention) = (!retention.is_empty(), retention.apply(found.retention));
             if is_given && retention != Retention::default() {
                 require_ordinary(name, "given a retention").map_err(CliError::failed)?;
-                retention::announce(&client.of_log(LogId(found.log)), &found, retention, *yes)?;
+                retention::check(&client, &found, retention, *yes)?;
             }
             if *no_compact {
                 compaction::set(&client, &found, None)?;
@@ -158,7 +141,7 @@ pub(crate) fn run(args: &LogArgs) -> Result<(), CliError> {
             if sets_local {
                 set_local_retention(&client, LogId(found.log), local)?;
             }
-            let set = client.of_log(LogId(found.log)).set_retention(retention);
+            let set = client.of_log(LogId(found.log)).force_retention(retention);
             set.map_err(|error| {
                 if sets_local {
                     CliError::unknown(format!("{error}; the local retention was changed"))
@@ -166,6 +149,10 @@ pub(crate) fn run(args: &LogArgs) -> Result<(), CliError> {
                     CliError::operation(&error)
                 }
             })?;
+            if is_given {
+                let limits = retention::describe(retention);
+                note!("loggos: the log {name:?} has a retention of {limits}");
+            }
             output.set_effect(format!("the retention of the log {name:?} was changed"));
             print(&mut output, &[LogStatus { retention, ..found }], *json)?;
         }
@@ -196,9 +183,13 @@ pub(crate) fn run(args: &LogArgs) -> Result<(), CliError> {
             let held = found.tail - found.first;
             // The cluster refuses to delete the log `default`, or an internal log that is intact.
             let may_succeed = found.log != 0 && !is_internal(name);
-            if held > 0 && may_succeed && !yes && confirm::is_interactive() {
+            if held > 0 && may_succeed {
                 let records = retention::counted(held, "record");
-                confirm::ask(&format!("Delete the log {name:?} with its {records}?"))?;
+                confirm::require(
+                    &format!("this deletes the log {name:?} with its {records}"),
+                    "--yes",
+                    *yes,
+                )?;
             }
             let deleted = client.delete_log(LogId(found.log));
             deleted.map_err(|error| CliError::operation(&error))?;

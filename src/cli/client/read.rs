@@ -52,7 +52,12 @@ pub(crate) fn run(args: &ReadArgs) -> Result<(), CliError> {
     if from > Position(0) {
         let tail = client.tail(args.level.into()).map_err(|error| describe(&error, args.level))?;
         if from > tail {
-            warning!("--from {from} is beyond the tail, which is {tail}");
+            let text = format!("--from {from} is beyond the tail, which is {tail}");
+            // A replica that lags may get there, and a subscriber waits for it.
+            if !args.follow && args.level != ReadLevel::Local {
+                return Err(CliError::failed(format!("{text}; --follow waits for it")));
+            }
+            warning!("{text}");
         }
     }
     let scan = Scan {
@@ -74,10 +79,8 @@ pub(crate) fn run(args: &ReadArgs) -> Result<(), CliError> {
     for batch in batches {
         let in_range =
             to.map_or(batch.count(), |to| batch.positions().take_while(|at| *at < to).count());
-        let count = left.min(in_range as u64);
-        print(&mut output, &batch, count as usize, args.json)?;
-        output.flush()?;
-        left -= count;
+        let printed = print(&mut output, &batch, in_range, &mut left, args);
+        output.flush().and(printed)?;
         if left == 0 || (args.follow && output.is_closed()) {
             return Ok(());
         }
@@ -162,21 +165,37 @@ impl Scan {
     }
 }
 
+/// Prints the first `count` records of a batch, while any are `left` to print.
 fn print(
     output: &mut Output,
     batch: &RecordBatch,
     count: usize,
-    as_json: bool,
+    left: &mut u64,
+    args: &ReadArgs,
 ) -> Result<(), CliError> {
-    if as_json {
-        return batch
-            .iter()
-            .take(count)
-            .try_for_each(|record| output.json(&PrintedRecord::new(&record)));
+    if !args.json && batch.first_lost().is_none() {
+        let count = (*left).min(count as u64);
+        *left -= count;
+        for (record, _) in batch.parts().take(count as usize) {
+            output.write(record.body)?;
+            output.write(b"\n")?;
+        }
+        return Ok(());
     }
-    for (record, _) in batch.parts().take(count) {
-        output.write(record.body)?;
-        output.write(b"\n")?;
+    let wanted = batch.iter().take(count).filter(|record| !(args.skip_lost && record.is_lost()));
+    for record in wanted.take(usize::try_from(*left).unwrap_or(usize::MAX)) {
+        if args.json {
+            output.json(&PrintedRecord::new(&record))?;
+        } else if record.is_lost() {
+            return Err(CliError::failed(format!(
+                "the record at position {} is lost for good; --skip-lost leaves it out",
+                record.position
+            )));
+        } else {
+            output.write(&record.bytes)?;
+            output.write(b"\n")?;
+        }
+        *left -= 1;
     }
     Ok(())
 }
@@ -189,7 +208,9 @@ struct PrintedRecord<'a> {
     client_timestamp_ms: Option<u64>,
     headers: Vec<PrintedHeader<'a>>,
     #[serde(flatten)]
-    value: PrintedValue<'a>,
+    value: Option<PrintedValue<'a>>,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    lost: bool,
 }
 
 impl<'a> PrintedRecord<'a> {
@@ -200,7 +221,8 @@ impl<'a> PrintedRecord<'a> {
             timestamp_ms: record.timestamp_ms,
             client_timestamp_ms,
             headers: printed_headers(headers),
-            value: PrintedValue::new(body),
+            value: (!record.is_lost()).then(|| PrintedValue::new(body)),
+            lost: record.is_lost(),
         }
     }
 }

@@ -64,6 +64,8 @@ pub(crate) fn connect_with(
     let targets = args.target.iter().map(ToString::to_string);
     let _notice = explain_wait(args);
     Client::connect(targets, adjust(options_of(args)?))
+        // Backups copy the placeholders, and `read` has its own way to report them.
+        .map(Client::with_lost_records)
         .map_err(|error| unreachable_targets(&args.target, &error))
 }
 

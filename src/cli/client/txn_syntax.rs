@@ -1,7 +1,7 @@
 //! Parses the conditions and operations of `loggos kv txn`, including etcdctl's forms of them.
 //!
 //! An unquoted value extends to the end of its expression. If it seems to contain more syntax, such
-//! as a flag or a second operation, it is still taken as it is written, but with a warning.
+//! as a flag or a second operation, it is refused.
 
 use std::io::{self, IsTerminal, Read};
 
@@ -48,7 +48,7 @@ impl Syntax {
             return Err(CliError::usage("standard input is too large for a transaction"));
         }
         if script.trim().is_empty() {
-            warning!("the transaction is empty; see `loggos kv txn --help`");
+            return Err(CliError::usage("the transaction is empty; see `loggos kv txn --help`"));
         }
         self.script(&script)
     }
@@ -94,7 +94,8 @@ impl Syntax {
             ">" => Greater,
             _ => return Err("the operator must be =, !=, < or >"),
         };
-        let value = self.value(if self.is_literal { value } else { value.trim_start_matches(' ') });
+        let value =
+            self.value(if self.is_literal { value } else { value.trim_start_matches(' ') })?;
         let number = || value.trim().parse().or(Err("expected a whole number after the operator"));
         let field = match name.trim() {
             "value" | "val" => Field::Value(value.into()),
@@ -119,7 +120,7 @@ impl Syntax {
         match (verb, rest.trim()) {
             _ if key.is_empty() => Err("the key is empty"),
             ("put", _) => {
-                Ok(Put::new(key, self.value(rest.strip_prefix(' ').ok_or(OPERATION)?)).into())
+                Ok(Put::new(key, self.value(rest.strip_prefix(' ').ok_or(OPERATION)?)?).into())
             }
             ("get", "") => Ok(Range::new(KeyRange::key(key)).into()),
             ("del", "") => Ok(Delete::new(KeyRange::key(key)).into()),
@@ -139,14 +140,8 @@ impl Syntax {
         quoted(text).unwrap_or_else(|| Ok((key.trim_end().to_owned(), rest)))
     }
 
-    fn value(self, text: &str) -> String {
-        if self.is_literal {
-            return text.to_owned();
-        }
-        unquote(text).unwrap_or_else(|why| {
-            warning!("all of `{text}` is taken as one value, because {why}; see also --literal");
-            text.to_owned()
-        })
+    fn value(self, text: &str) -> Parsed<String> {
+        if self.is_literal { Ok(text.to_owned()) } else { unquote(text) }
     }
 }
 
@@ -163,10 +158,16 @@ fn unquote(text: &str) -> Parsed<String> {
     let is_flag = |word| word == "--ttl" || ETCDCTL_PUT_FLAGS.contains(&word);
     match quoted(text.trim_start_matches(' ')) {
         Some(Ok((value, rest))) if rest.trim().is_empty() => Ok(value),
-        Some(_) => Err("it is not a single quoted string"),
-        None if text.starts_with(' ') => Err("the value begins after the first space"),
-        None if text.split([' ', '=']).any(is_flag) => Err("`put` takes no flags here"),
-        None if has_second_expression(text) => Err("you must repeat the flag for each expression"),
+        Some(_) => Err("the value is not a single quoted string; see also --literal"),
+        None if text.starts_with(' ') => {
+            Err("the value begins with a space; quote it, or use --literal")
+        }
+        None if text.split([' ', '=']).any(is_flag) => {
+            Err("`put` takes no flags here; quote the value, or use --literal")
+        }
+        None if has_second_expression(text) => {
+            Err("repeat the flag for each expression, or else quote the value or use --literal")
+        }
         None => Ok(text.to_owned()),
     }
 }
@@ -254,10 +255,11 @@ mod tests {
     }
 
     #[test]
-    fn doubtful_values_are_noticed_and_kept_as_written() {
+    fn doubtful_values_are_refused_unless_they_are_literal() {
         for value in ["v --lease=5", "1; put b 2", "1 and value(b)=2", "\"v", "'a' 'b'", " v"] {
-            assert!(unquote(value).is_err(), "{value}");
-            assert_eq!(USUAL.operation(&format!("put k {value}")), Ok(Put::new("k", value).into()));
+            let text = format!("put k {value}");
+            assert!(USUAL.operation(&text).is_err(), "{value}");
+            assert_eq!(LITERAL.operation(&text), Ok(Put::new("k", value).into()));
         }
     }
 

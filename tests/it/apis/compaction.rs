@@ -54,7 +54,7 @@ fn latest_records_keep_their_positions_and_a_slow_scan_is_told_of_purged_tombsto
         (ScanCheck::new(), ReadOptions { records_max: 1, ..ReadOptions::default() });
     scan.check(&log.read(Position(0), one).unwrap()).unwrap();
 
-    cluster.command(&format!("log set prices {EAGER}")).unwrap();
+    cluster.command(&format!("log set prices --yes {EAGER}")).unwrap();
     wait_until_left(&log, &[2, 5, 6, 7]);
     scan.check(&log.read(Position(1), one).unwrap()).unwrap();
     assert_eq!(cluster.command("read prices --to 5").unwrap().trim(), "-");
@@ -90,7 +90,7 @@ fn rewound_and_resumed_subscribers_notice_purged_tombstones() {
     log.block_on(async |_| rewound.next().await).unwrap();
     rewound.rewind(Position(1));
 
-    cluster.command(&format!("log set prices {EAGER} --tombstone-retention 0")).unwrap();
+    cluster.command(&format!("log set prices --yes {EAGER} --tombstone-retention 0")).unwrap();
     wait_until_left(&log, &[1, 3]);
     log.block_on(async |log| {
         let resumed = log.follow(Position(1)).with_scan_check(rewound.scan_check());
@@ -127,7 +127,7 @@ fn event_stream_resumes_its_first_scan_until_a_newer_tombstone_is_purged() {
     let timeline = plain[0].strip_suffix(":0").unwrap();
     assert_eq!(plain[2], format!("{timeline}:1"));
 
-    cluster.command(&format!("log set prices {EAGER} --tombstone-retention 0")).unwrap();
+    cluster.command(&format!("log set prices --yes {EAGER} --tombstone-retention 0")).unwrap();
     wait_until_left(&log, &[0, 1, 4]);
     let [at_1, at_2, at_5] = ["1:5", "2:5", "5"].map(|rest| format!("{timeline}:{rest}"));
     assert_eq!(first_ids(&http, &plain[0]).unwrap()[2], at_1);
@@ -187,16 +187,16 @@ fn topic_is_cleaned_and_http_reads_across_its_gaps() {
         let refusal = cluster.command(line).unwrap_err();
         assert!(refusal.contains("kafka topics set t cleanup.policy"), "{refusal}");
     }
-    for (name, status) in [("default", 200), ("new", 201)] {
+    for (name, status) in [("default", 409), ("new", 201)] {
         let creation = json!({"name": name, "compaction": {}});
         assert_eq!(send(&http, "POST /api/v1/logs", &creation).status, status);
         let shown = get(&http, &format!("/api/v1/logs/{name}")).ok();
-        assert_eq!(shown["compaction"].is_null(), status == 200);
+        assert_eq!(shown["compaction"].is_null(), status == 409);
     }
     // The topic has only one partition, so this is a plain log.
     cluster.command("log create kafka/t/1 --compact --compaction-lag-min 1ms").unwrap();
     let changed = send(&http, "PATCH /api/v1/logs/kafka%2Ft%2F1", &change);
     assert_eq!(changed.ok()["compaction"]["settings"]["lag_ms_min"], 1);
-    cluster.command("kafka topics set t cleanup.policy=delete").unwrap();
+    cluster.command("kafka topics set t cleanup.policy=delete --yes").unwrap();
     assert!(get(&http, path).ok()["compaction"].is_null());
 }

@@ -2,10 +2,12 @@
 
 use std::io::BufRead;
 
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
 
 use crate::harness::http::{Gateways, get, open, send, try_request};
-use crate::harness::wait_for;
+use crate::harness::{scratch_dir, wait_for};
 
 #[test]
 fn large_values_reach_watches_transactions_and_metrics() {
@@ -33,6 +35,37 @@ fn large_values_reach_watches_transactions_and_metrics() {
         assert!(metrics.contains("loggos_etcd_requests_total{method=\"KV/Txn\",code=\"OK\"} 2\n"));
         assert!(metrics.contains("loggos_etcd_watches 1\n"));
     }
+}
+
+#[test]
+fn a_snapshot_comes_back_with_its_leases_and_revisions() {
+    let (Gateways { cluster, etcd, .. }, folder) = (Gateways::start(&[]), scratch_dir());
+    let kv = |line: &str| cluster.command(&format!("kv {line}"));
+    for line in ["put plain 1", "put plain 2", "put leased 3 --ttl 1h"] {
+        kv(line).unwrap();
+    }
+    let lines = open(&etcd, "POST /v3/maintenance/snapshot", &[], b"{}").unwrap().body.lines();
+    let chunks = lines.filter_map(|line| serde_json::from_str::<Value>(&line.ok()?).ok());
+    let blob = |chunk: Value| STANDARD.decode(chunk["result"]["blob"].as_str().unwrap()).unwrap();
+    let snapshot = Vec::from_iter(chunks.flat_map(blob));
+    assert_eq!(snapshot.len() % 512, 32, "etcdctl expects a hash after whole blocks");
+    let saved = kv("get  --prefix --json").unwrap();
+    let later: u64 = kv("put later 4").unwrap().trim().parse().unwrap();
+
+    let file = folder.path().join("snapshot");
+    let import = |content: &[u8], flags: &str| {
+        std::fs::write(&file, content).unwrap();
+        kv(&format!("import {} --space {flags}", file.display()))
+    };
+    assert!(import(&snapshot[..snapshot.len() / 4], "copy").is_err());
+    assert_eq!(import(&snapshot, "copy").unwrap(), "2\n");
+    assert_eq!(kv("get  --prefix --json --space copy").unwrap(), saved);
+    let next: u64 = kv("put next 5 --space copy").unwrap().trim().parse().unwrap();
+    assert!(next > later, "no fencing token is repeated");
+
+    let old = include_bytes!("../../data/0f74df4b.snapshot");
+    assert!(import(old, "old").unwrap_err().contains("add --without-revisions"));
+    assert_eq!(import(old, "old --without-revisions").unwrap(), "1\n");
 }
 
 #[test]

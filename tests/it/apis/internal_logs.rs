@@ -21,7 +21,7 @@ fn every_route_refuses_to_destroy_a_catalog() {
         let find = || client.find_log(name, ReadLevel::ReadIndex).unwrap().expect("it exists");
         let before = find();
         for line in [
-            format!("log set {name} --retention-age 1"),
+            format!("log set {name} --retention-age 1s"),
             format!("log delete {name}"),
             format!("log fence --log {name} --token 9"),
             format!("trim --log {name} --before 1 --fence 1"),

@@ -224,7 +224,7 @@ fn a_proposal_takes_effect_once_over_a_failover() {
     assert_eq!(read("query?key=a&space=other").status, 404);
     assert_eq!(read("range?limit=1").ok()["next"], "b");
     assert_eq!(read("range?from=b").ok()["keys"][0]["value_base64"], "/w==");
-    assert_eq!(post(other, "delete", json!({"prefix": ""})).ok()["deleted"], 2);
+    assert_eq!(post(other, "delete", json!({"all": true})).ok()["deleted"], 2);
     let lines = events.body.lines().map(Result::unwrap);
     let data = lines
         .filter_map(|line| serde_json::from_str::<Vec<Value>>(line.strip_prefix("data: ")?).ok());
@@ -296,7 +296,7 @@ fn a_command_that_loses_its_lock_is_killed() {
     let (token, mut leader) = start("elect,chief,me");
     let (observed, mut observer) = start("elect,chief");
     observer.kill().and_then(|()| observer.wait()).unwrap();
-    let deleted = ended(command(&cluster, None, "kv,del,,--prefix").output().unwrap());
+    let deleted = ended(command(&cluster, None, "kv,del,--all").output().unwrap());
     let exits = [holder.wait(), leader.wait()].map(|status| status.unwrap().code());
     assert_eq!((observed, deleted.1, exits), (format!("{token} me"), "2".to_owned(), [Some(4); 2]));
 }

@@ -35,18 +35,18 @@ fn arguments_are_honoured_or_reported() {
         assert!(is_quiet && output.stdout.ends_with(printed.as_bytes()), "{line}: {output:?}");
     }
     for (line, code, said) in [
-        ("loggos log create a --retention-age 1d", 0, "exists with --retention-age 604800s"),
+        ("loggos log create a --retention-age 1d", 3, "exists with --retention-age 604800s"),
         ("loggos log create a --record-bytes-max 1M --strict", 3, "--record-bytes-max 1024"),
-        ("loggos log set a", 0, "no setting"),
+        ("loggos log set a", 2, "no setting"),
         ("loggos log abandon --slots 0", 0, "nothing to abandon"),
-        ("loggos append --if-tail 7", 0, "--if-tail was not checked"),
-        ("loggos read --from 1000", 0, "beyond the tail, which is 0"),
-        ("loggos read --since 1700000000", 0, "1970-01-20"),
-        ("loggos kv put k=v", 0, "the value is empty"),
-        ("loggos kv txn", 0, "the transaction is empty"),
-        ("loggos kv txn --then 'put a 1; put b 2'", 0, "repeat the flag"),
+        ("loggos append --if-tail 7", 3, "tail is at 0"),
+        ("loggos read --from 1000", 3, "beyond the tail, which is 0"),
+        ("loggos read --since 1700000000", 2, "1970-01-20"),
+        ("loggos kv put k=v", 2, "to store an empty value"),
+        ("loggos kv txn", 2, "the transaction is empty"),
+        ("loggos kv txn --then 'put a 1; put b 2'", 2, "repeat the flag"),
         ("loggos lock job -- ./missing", 3, "./missing"),
-        ("loggos member add 1=$LOGGOS_TARGET --learner", 0, "already a voter"),
+        ("loggos member add 1=$LOGGOS_TARGET --learner", 3, "already a voter"),
         ("loggos backup --to s3:/bucket", 2, "s3://bucket/prefix"),
         ("export LOGGOS_LOG=verbose; loggos tail", 0, "`verbose` is neither"),
         ("export LOGGOS_TARGET=; loggos tail", 2, "in LOGGOS_TARGET: an address is empty"),
@@ -105,7 +105,7 @@ fn the_habits_of_other_tools_work() {
     }
     for (line, code, said) in [
         (r"printf 'a\nb\r\n' | loggos append", 0, "line 2 has a carriage return"),
-        (r"printf '\377\376a\0' | loggos append --text", 2, "UTF-16"),
+        (r"printf '\377\376a\0' | loggos append", 2, "UTF-16"),
         ("loggos read a --log a", 2, "cannot be used with"),
         ("loggos read --profile p", 2, "no profile"),
         ("loggos profile delete ../q", 2, "not a valid profile name"),

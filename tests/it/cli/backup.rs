@@ -115,9 +115,10 @@ fn increments_are_restored_to_another_size_at_any_point() {
     client.delete_log(logs[4].log()).expect("it leads");
     fill(&logs[..4]);
     // Within a run, beyond the last point, and all.
-    for (log, before) in logs.iter().zip([7, 101, 999]) {
+    for (log, before) in logs.iter().zip([7, 101]) {
         log.trim(Position(before), None).expect("it leads");
     }
+    logs[2].trim_all(None).expect("it leads");
     create(&client, "e").append(&[record(0)]).expect("it leads");
     logs[3].fence(FenceToken(9)).expect("it leads");
     assert!(
@@ -232,9 +233,9 @@ fn restore_to_a_time_keeps_the_higher_limits_of_both_points_or_none() {
     let source = Cluster::start(1);
     let (set, client) = (folder(&source), source.client());
     let limits = |age_s, bytes, records| Retention { age_s, bytes, records };
-    client.set_retention(limits(Some(3600), Some(9 << 20), Some(1))).expect("it leads");
+    client.force_retention(limits(Some(3600), Some(9 << 20), Some(1))).expect("it leads");
     backup(&source, &set);
-    client.set_retention(limits(Some(7200), Some(8 << 20), None)).expect("it leads");
+    client.force_retention(limits(Some(7200), Some(8 << 20), None)).expect("it leads");
     append(&source, 0..3);
     backup(&source, &set);
     let until = contents(&source)["default"].1[1].timestamp_ms.to_string();

@@ -1,11 +1,11 @@
-//! A trim beyond the tail and a deletion by an empty prefix erase everything. The lenient forms
-//! warn or ask, the strict forms refuse, and `all` does it on purpose.
+//! A slip that would erase data is refused in scripts, over HTTP and in the library, and a person at
+//! a terminal is asked. A flag states the intent.
 
 use std::io::Write;
 use std::process::{Command, Output, Stdio};
 
-use loggos_client::kv::{KeyRange, KeySpace, Rejection};
-use loggos_client::{Client, Position, TrimError};
+use loggos_client::kv::{Delete, KeyRange, KeySpace, Rejection, Txn};
+use loggos_client::{Client, Position, Retention, TrimError};
 use serde_json::{Value, json};
 use tokio::runtime::Runtime;
 
@@ -70,12 +70,14 @@ impl Fixture {
 }
 
 #[test]
-fn scripts_are_warned_or_refused() {
+fn scripts_are_refused() {
     let fixture = Fixture::start();
     fixture.expect("trim --before 4 --strict", 3, "", "beyond the log's tail, which is 3");
+    fixture.expect(&format!("trim --before {FAR}"), 3, "", "use --all");
+    fixture.expect("kv del '' --prefix", 3, "", "use --all");
     fixture.expect("trim --before 1 --all", 2, "", "cannot be used with");
     fixture.expect("trim --strict", 2, "", "--before");
-    fixture.expect("kv del '' --prefix --strict", 3, "", "the prefix is empty");
+    fixture.expect("kv del '' --prefix --strict", 3, "", "an empty prefix");
     fixture.expect("kv del ''", 3, "", "at least one byte");
     fixture.expect("kv del a --all", 2, "", "cannot be used with");
     fixture.expect("kv del --prefix", 2, "", "KEY");
@@ -88,14 +90,9 @@ fn scripts_are_warned_or_refused() {
     assert_eq!(fixture.counts(), (0, 1));
 
     fixture.fill();
-    fixture.expect(&format!("trim --before {FAR}"), 0, "6", "warning: position");
-    fixture.expect("kv del '' --prefix", 0, "2", "warning: the prefix is empty");
-    assert_eq!(fixture.counts(), (0, 0));
-
-    fixture.fill();
-    fixture.expect("log fence --token 7", 0, "9", "");
+    fixture.expect("log fence --token 7", 0, "6", "");
     fixture.expect("trim --all", 3, "", "token 7");
-    fixture.expect("trim --all --fence 7", 0, "9", "");
+    fixture.expect("trim --all --fence 7", 0, "6", "");
     fixture.expect("kv del --all", 0, "2", "");
     assert_eq!(fixture.counts(), (0, 0));
 }
@@ -125,24 +122,30 @@ fn a_person_at_a_terminal_is_asked_first() {
 }
 
 #[test]
-fn a_retention_is_spelled_out_with_what_it_deletes() {
+fn settings_that_delete_records_need_a_flag_in_scripts() {
     let fixture = Fixture::start();
-    let cluster = &fixture.0.cluster;
-    let set = |flags: &str| {
-        let mut command = loggos();
-        command.args(["log", "set", "default", "--target", &cluster.targets()]);
-        let output = command.args(flags.split(' ')).stdin(Stdio::null()).output().expect("it runs");
-        assert!(output.status.success(), "{output:?}");
-        String::from_utf8_lossy(&output.stderr).into_owned()
-    };
-    let shown = || cluster.command("log show default").expect("it exists");
-    assert!(shown().contains("retention      none"));
-    assert!(set("--retention-age 7001").contains("7001 seconds deletes 0 of the 3 records"));
-    assert!(set("--retention-age 7d --retention-records 1").contains("deletes 2 of the 3 records"));
-    assert!(shown().contains("retention      7 days or 1 record"));
+    let run = |line: &str| fixture.0.cluster.command(line);
+    run("log create orders").unwrap();
+    fixture.post("logs/orders/records", json!({"records": [{"value": "a"}]})).ok();
+    for (line, why) in [
+        ("log create new --retention-age 7", "7d or 7s"),
+        ("log create new --retention-bytes 10", "10G or 10B"),
+        ("log create orders --retention-age 7d", "already exists with --retention-age none"),
+        ("log set default --retention-age 7s", "deletes 3 of the 3 records"),
+        ("log set default --retention-records 1", "deletes 2 of the 3 records"),
+        ("log set orders --retention-bytes 1B", "add --yes"),
+        ("log set default --compact", "add --yes"),
+        ("log delete orders", "with its 1 record; add --yes"),
+    ] {
+        assert!(run(line).is_err_and(|said| said.contains(why)), "{line}: {:?}", run(line));
+    }
+    assert!(run("log show default").unwrap().ends_with("retention      none\n"));
+
+    run("log set default --retention-age 604800 --retention-records 3").unwrap();
+    run("log set default --retention-records 1 --yes").unwrap();
+    assert!(run("log show default").unwrap().contains("retention      7 days or 1 record"));
     wait_for("the retention is enforced", || (fixture.counts().0 == 1).then_some(()));
-    std::thread::sleep(std::time::Duration::from_millis(1100));
-    assert!(set("--retention-age 1").contains("1 second or 1 record deletes 1 of the 1 record "));
+    run("log delete orders --yes").unwrap();
 }
 
 #[test]
@@ -154,11 +157,11 @@ fn a_lower_retention_and_a_deletion_need_confirmation_at_a_terminal() {
     fixture.post("logs", json!({"name": "orders"})).ok();
     fixture.post("logs/orders/records", json!({"records": [{"value": ""}]})).ok();
     for (line, answer, exit, age_s) in [
-        ("log set orders --retention-age 7", "n\n", 3, Some(json!(null))),
-        ("log set orders --retention-age 7000", "y\n", 0, Some(json!(7000))),
-        ("log set orders --retention-age 8000", "", 0, Some(json!(8000))),
-        ("log set orders --retention-age 6000 --yes", "", 0, Some(json!(6000))),
-        ("log delete orders", "\n", 3, Some(json!(6000))),
+        ("log set orders --retention-age 7s", "n\n", 3, Some(json!(null))),
+        ("log set orders --retention-age 3000s", "y\n", 0, Some(json!(3000))),
+        ("log set orders --retention-age 3500s", "", 0, Some(json!(3500))),
+        ("log set orders --retention-age 2000s --yes", "", 0, Some(json!(2000))),
+        ("log delete orders", "\n", 3, Some(json!(2000))),
         ("log delete orders", "y\n", 0, None),
     ] {
         let output = fixture.at_terminal(line, answer);
@@ -171,11 +174,11 @@ fn a_lower_retention_and_a_deletion_need_confirmation_at_a_terminal() {
 }
 
 #[test]
-fn the_json_api_warns_or_refuses() {
+fn the_json_api_refuses() {
     let fixture = Fixture::start();
     let trim = |body| fixture.post("logs/default/trim", body);
     let delete = |body| fixture.post("consensus/delete", body);
-    let refused = trim(json!({"before": 4, "strict": true}));
+    let refused = trim(json!({"before": FAR}));
     let error = &refused.json()["error"];
     assert_eq!(refused.status, 412);
     assert_eq!((&error["code"], &error["tail"]), (&json!("beyond_tail"), &json!(3)));
@@ -183,7 +186,7 @@ fn the_json_api_warns_or_refuses() {
         trim(json!({})),
         trim(json!({"all": false})),
         trim(json!({"before": 1, "all": true})),
-        delete(json!({"prefix": "", "strict": true})),
+        delete(json!({"prefix": ""})),
         delete(json!({"all": false})),
         delete(json!({"prefix": "a", "all": true})),
         delete(json!({"all": true, "if_revision": 7})),
@@ -196,17 +199,34 @@ fn the_json_api_warns_or_refuses() {
     assert_eq!(trim(json!({"before": 3, "strict": true})).ok(), json!({"first": 3}));
     assert_eq!(delete(json!({"prefix": "a", "strict": true})).ok()["deleted"], 1);
     fixture.fill();
-    assert!(trim(json!({"before": FAR})).ok()["warning"].is_string());
-    assert!(delete(json!({"prefix": ""})).ok()["warning"].is_string());
-    assert_eq!(fixture.counts(), (0, 0));
-    fixture.fill();
-    assert_eq!(trim(json!({"all": true})).ok(), json!({"first": 9}));
-    assert_eq!(delete(json!({"all": true})).ok().get("warning"), None);
+    assert_eq!(trim(json!({"all": true})).ok(), json!({"first": 6}));
+    assert_eq!(delete(json!({"all": true})).ok()["deleted"], 2);
     assert_eq!(fixture.counts(), (0, 0));
 }
 
 #[test]
-fn the_library_has_strict_forms() {
+fn the_json_api_refuses_settings_that_delete_records_or_would_be_ignored() {
+    let fixture = Fixture::start();
+    let patch = |body| send(&fixture.0.http, "PATCH /api/v1/logs/default", &body);
+    let create =
+        |retention| fixture.post("logs", json!({"name": "default", "retention": retention}));
+    for (refused, code) in [
+        (patch(json!({"retention": {"age_s": 7}})), "deletes_records"),
+        (patch(json!({"retention": {"records": 2}})), "deletes_records"),
+        (patch(json!({"compaction": {}})), "deletes_records"),
+        (create(json!({"age_s": 604_800})), "log_exists"),
+    ] {
+        assert_eq!((refused.status, &refused.json()["error"]["code"]), (409, &json!(code)));
+    }
+    assert!(create(json!({})).ok()["retention"]["age_s"].is_null());
+    patch(json!({"retention": {"age_s": 604_800}})).ok();
+    create(json!({"age_s": 604_800})).ok();
+    patch(json!({"retention": {"records": 2}, "force": true})).ok();
+    wait_for("the retention is enforced", || (fixture.counts().0 == 2).then_some(()));
+}
+
+#[test]
+fn the_library_refuses() {
     let fixture = Fixture::start();
     Runtime::new().expect("it starts").block_on(async {
         let client = Client::connect(fixture.0.cluster.addresses(), secure::options()).await;
@@ -216,6 +236,15 @@ fn the_library_has_strict_forms() {
         assert_eq!(client.trim_strict(Position(4), None).await, Err(beyond));
         let empty = Err(Rejection::EmptyKey.into());
         assert_eq!(space.delete_strict(KeyRange::prefix("")).await, empty);
+        assert_eq!(space.delete(KeyRange::prefix("")).await, empty);
+        let in_txn = space.txn(Txn::of(Delete::new(KeyRange::prefix("")))).await;
+        assert_eq!(in_txn.err(), empty.err());
+        assert!(client.trim(Position(FAR), None).await.is_err());
+        let age = |age_s| Retention { age_s: Some(age_s), ..Retention::default() };
+        assert!(client.set_retention(age(7)).await.is_err());
+        client.set_retention(age(604_800)).await.unwrap();
+        client.force_retention(age(3000)).await.unwrap();
+        client.set_retention(age(3000)).await.expect("nothing is lowered");
         assert_eq!(fixture.counts(), (3, 2));
         assert_eq!(client.trim_strict(Position(1), None).await, Ok(Position(1)));
         assert_eq!(space.delete_strict(KeyRange::prefix("a")).await, Ok(1));

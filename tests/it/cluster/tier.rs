@@ -1,5 +1,6 @@
 //! Tiering with real processes and a shared directory.
 
+mod access;
 mod copies;
 mod losses;
 mod moves;

@@ -56,8 +56,8 @@ fn trimmed_records_are_reported_everywhere() {
     cluster.wait_until_equal();
     check_nodes(&cluster, 60, 100);
 
-    // Above the tail, all records go, and no position is left out.
-    assert_eq!(trim(&cluster, 1000), 100);
+    // At the tail, all records go, and no position is left out.
+    assert_eq!(trim(&cluster, 100), 100);
     client.append(&["record 100"]).expect("the cluster commits");
     cluster.wait_until_equal();
     check_nodes(&cluster, 100, 101);
@@ -111,7 +111,8 @@ fn retention_trims_by_itself() {
     let client = cluster.client();
     let targets = cluster.targets();
     let set = |flag: &str, value: &str| {
-        let output = run(&["log", "set", "default", "--target", &targets, flag, value, "--json"]);
+        let output =
+            run(&["log", "set", "default", "--target", &targets, flag, value, "--json", "--yes"]);
         serde_json::from_str::<Value>(&stdout(&output)).expect("one JSON object")
     };
     let first = || {

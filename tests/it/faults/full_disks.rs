@@ -133,7 +133,7 @@ fn retention_heals_full_disks() {
 
     let client = cluster.client();
     let targets = cluster.targets();
-    let set = ["log", "set", "default", "--retention-records", "10", "--target", &targets];
+    let set = ["log", "set", "default", "--retention-records", "10", "--yes", "--target", &targets];
     wait_for("the retention is taken on full disks", || run(&set).status.success().then_some(()));
     wait_for("every node has room", || (!cluster.nodes.iter().any(is_full)).then_some(()));
     // The retention goes on to make room.

@@ -98,7 +98,7 @@ pub(crate) fn read_own(
     let address = cluster.nodes[index].address.clone();
     let client = loggos_client::blocking::Client::connect([address], options).expect("it answers");
     let own = ReadOptions { level: ReadLevel::Local, ..ReadOptions::default() };
-    client.of_log(log).read(Position(from), own)
+    client.with_lost_records().of_log(log).read(Position(from), own)
 }
 
 /// Reads the records at one node, from its own log.

@@ -269,7 +269,7 @@ impl RestoreTarget {
                 tracing::warn!(log, limit, "raising the size limit to keep the restored records");
             }
             if retention != restored.retention {
-                self.client.of_log(LogId(restored.log)).set_retention(retention)?;
+                self.client.of_log(LogId(restored.log)).force_retention(retention)?;
             }
             // An empty log may be so new that its gateway had not set its limits yet.
             if log.first < log.tail || plan.drops_retention {

@@ -1,4 +1,4 @@
-//! Administrative operations: cluster status, membership changes, backups and strict trims.
+//! Administrative operations: cluster status, membership changes and backups.
 //!
 //! Used by the CLI and the gateway. A membership change completes each step in every group before
 //! starting the next step. Leaders keep no state for a request, and each step describes a desired
@@ -10,8 +10,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use loggos_protocol::placement::{self, PlacementRequest};
 use loggos_protocol::{
-    Epoch, ErrorCode, FenceToken, GroupId, Incarnation, LogStatus, Member, MemberChange,
-    MemberRole, NodeId, NodeStatus, Position, ReadLevel,
+    Epoch, ErrorCode, GroupId, Incarnation, LogStatus, Member, MemberChange, MemberRole, NodeId,
+    NodeStatus,
 };
 use tokio::time::{Instant, sleep, timeout};
 
@@ -20,7 +20,7 @@ use crate::admin::listing::list_group;
 use crate::admin::member_status::{ask_status, member_session};
 use crate::admin::replicas::{DIRECT_SILENCE_MAX, SILENCE_MAX};
 use crate::client::{Client, bad_answer};
-use crate::error::{ClientError, TrimError};
+use crate::error::ClientError;
 use crate::network::route::{Race, Route};
 use crate::network::session::{NoAnswer, Operation, Reply, Session};
 
@@ -434,6 +434,17 @@ impl Client {
             }
         }
         for step in steps {
+            while let MemberChange::SetVotes { promote, demote } = *step {
+                let checked = self.tier().check_votes(promote, demote).await;
+                let Some(why) = checked.map_err(|error| failed(has_proposed, error))? else {
+                    break;
+                };
+                if began.elapsed() >= options.wait {
+                    return Err(failed(has_proposed, ClientError::Unavailable { why }));
+                }
+                on_wait(GroupId(0), &why);
+                sleep(ASK_INTERVAL).await;
+            }
             for &group in groups {
                 let client = self.of_group(group);
                 loop {
@@ -495,47 +506,6 @@ impl Client {
             (Reply::ChangePending { is_proposed, text }, _) => Ok(Some((is_proposed, text))),
             (other, target) => Err(bad_answer(target, &other)),
         }
-    }
-}
-
-/// # Trims that cannot drop a whole log by mistake
-///
-/// A tail never shrinks and a log's number is never reused. So a position that is within the tail
-/// at one moment is still within it when the trim is applied, and the nodes need not check it.
-impl Client {
-    /// Drops the log's records below `before`, like [`Client::trim`], but refuses a position beyond
-    /// the tail, such as a timestamp or a position in another log.
-    ///
-    /// # Errors
-    /// [`TrimError::BeyondTail`], or the errors of [`Client::trim`].
-    ///
-    /// ```no_run
-    /// # use loggos_client::{Client, Position, TrimError};
-    /// # async fn example(client: Client) -> Result<(), TrimError> {
-    /// let first = client.trim_strict(Position(1_000_000), None).await?;
-    /// println!("the oldest record is at {first}");
-    /// # Ok(())
-    /// # }
-    /// ```
-    pub async fn trim_strict(
-        &self,
-        before: Position,
-        fence: Option<FenceToken>,
-    ) -> Result<Position, TrimError> {
-        let tail = self.tail(ReadLevel::ReadIndex).await?;
-        if before > tail {
-            return Err(TrimError::BeyondTail { before, tail });
-        }
-        Ok(self.trim(before, fence).await?)
-    }
-
-    /// Drops every record that was appended before this call, and returns the log's new first
-    /// position. Records that are appended during the call may be kept.
-    ///
-    /// # Errors
-    /// The errors of [`Client::trim`].
-    pub async fn trim_all(&self, fence: Option<FenceToken>) -> Result<Position, ClientError> {
-        self.trim(self.tail(ReadLevel::ReadIndex).await?, fence).await
     }
 }
 

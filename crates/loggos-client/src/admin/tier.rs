@@ -14,6 +14,7 @@
 mod maintenance;
 mod reports;
 mod store_move;
+mod voters;
 
 pub use loggos_protocol::tier::{
     LocalRetention, MaintenanceReport, TierCounters, TierProgress, TierSettings, TierStatus,

@@ -18,6 +18,11 @@ trait ReadResult: Sized {
 
     /// Returns the records, and the position of the first one if there are any.
     fn of(reply: Reply) -> Result<(Option<Position>, Self), Reply>;
+
+    /// See [`RecordBatch::first_lost`].
+    fn first_lost(&self) -> Option<(Position, u32)> {
+        None
+    }
 }
 
 impl ReadResult for RecordBatch {
@@ -28,6 +33,10 @@ impl ReadResult for RecordBatch {
     fn of(reply: Reply) -> Result<(Option<Position>, Self), Reply> {
         let Reply::Records(batch) = reply else { return Err(reply) };
         Ok(((!batch.is_empty()).then(|| batch.first()), batch))
+    }
+
+    fn first_lost(&self) -> Option<(Position, u32)> {
+        RecordBatch::first_lost(self)
     }
 }
 
@@ -44,7 +53,18 @@ impl ReadResult for StoredRead {
 
 /// # Reading records from a log
 impl Client {
+    /// Returns a client whose reads and subscribers get a placeholder for each lost record, and
+    /// must check [`Record::is_lost`](crate::Record::is_lost). By default they fail at its position
+    /// with [`ErrorCode::Corrupted`]. Clients for other logs inherit this setting.
+    ///
+    /// Only an operator can give a record up, with `log abandon` or `restore --allow-gaps`.
+    #[must_use]
+    pub fn with_lost_records(self) -> Client {
+        Client { accepts_lost: true, ..self }
+    }
+
     /// Reads records starting at `from`. The batch is empty if that position has no record yet.
+    /// It ends before a [lost](Client::with_lost_records) record.
     ///
     /// # Errors
     /// [`ClientError::Trimmed`] when `from` is below the oldest record that is kept. Otherwise
@@ -113,6 +133,24 @@ impl Client {
     }
 
     async fn read_by<T: ReadResult>(
+        &self,
+        from: Position,
+        mut options: ReadOptions,
+        deadline: Instant,
+    ) -> Result<T, ReadError> {
+        loop {
+            let records: T = self.read_once(from, options, deadline).await?;
+            match records.first_lost().filter(|_| !self.accepts_lost) {
+                None => return Ok(records),
+                Some((_, intact @ 1..)) if intact != options.records_max => {
+                    options.records_max = intact;
+                }
+                Some((position, _)) => return Err(ReadError::Other(ClientError::lost(position))),
+            }
+        }
+    }
+
+    async fn read_once<T: ReadResult>(
         &self,
         from: Position,
         options: ReadOptions,

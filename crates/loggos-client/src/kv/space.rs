@@ -108,7 +108,8 @@ impl KeySpace {
 
     /// Deletes keys, 1,048,576 at most, and returns how many there were.
     ///
-    /// An empty prefix selects every key. [`KeySpace::delete_strict`] refuses that.
+    /// An empty prefix fails with [`Rejection::EmptyKey`]. [`KeySpace::delete_all`] deletes every
+    /// key.
     pub async fn delete(&self, keys: KeyRange) -> Result<u64, KvError> {
         let done = self.txn(Txn::of(Delete::new(keys))).await?;
         let counts = done.value.results.iter().map(|result| match result {
@@ -118,8 +119,7 @@ impl KeySpace {
         Ok(counts.sum())
     }
 
-    /// Deletes keys like [`KeySpace::delete`], but fails with [`Rejection::EmptyKey`] if the range
-    /// starts at the empty key, for example because its prefix is empty.
+    /// Deletes keys like [`KeySpace::delete`], but refuses every range that starts at the empty key.
     pub async fn delete_strict(&self, keys: KeyRange) -> Result<u64, KvError> {
         if keys.start.is_empty() {
             return Err(Rejection::EmptyKey.into());
@@ -129,7 +129,7 @@ impl KeySpace {
 
     /// Deletes every key, 1,048,576 at most, and returns how many there were.
     pub async fn delete_all(&self) -> Result<u64, KvError> {
-        self.delete(KeyRange::prefix("")).await
+        self.delete(KeyRange::starting_at("\0")).await
     }
 
     /// Reads a range of any size at a single revision. A large range is fetched in pages, and the

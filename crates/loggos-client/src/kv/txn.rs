@@ -20,7 +20,13 @@ impl KeySpace {
     ///
     /// Results of more than 2 MB are read from the history afterwards, so the call fails if a
     /// history compaction overtakes it. The error then says whether the transaction has written.
+    ///
+    /// A deletion by an empty prefix fails with [`Rejection::EmptyKey`], because that prefix is
+    /// usually a slip. To delete every key, start the range at `"\0"`, as in etcd.
     pub async fn txn(&self, txn: Txn) -> Result<Replied<TxnResult>, KvError> {
+        if deletes_by_empty_prefix(&txn) {
+            return Err(Rejection::EmptyKey.into());
+        }
         match (txn.reads().then(|| txn.clone()), self.txn_in_one_reply(txn).await) {
             (Some(txn), Err(KvError::Rejected(Rejection::TooManyKeys))) => {
                 Box::pin(run_large(self, &txn)).await
@@ -28,6 +34,14 @@ impl KeySpace {
             (_, replied) => replied,
         }
     }
+}
+
+fn deletes_by_empty_prefix(txn: &Txn) -> bool {
+    txn.success.iter().chain(&txn.failure).any(|op| match op {
+        Op::Delete(Delete { keys, .. }) => keys.start.is_empty() && *keys == KeyRange::prefix(""),
+        Op::Txn(nested) => deletes_by_empty_prefix(nested),
+        Op::Range(_) | Op::Put(_) => false,
+    })
 }
 
 async fn run_large(space: &KeySpace, txn: &Txn) -> Result<Replied<TxnResult>, KvError> {

@@ -54,6 +54,7 @@ pub struct Follower {
     stream: Option<Stream>,
     backoff: Backoff,
     skips_trimmed: bool,
+    accepts_lost: bool,
     scan: ScanCheck,
     window_bytes: u32,
     /// The current limit on `Stream::withheld`. It is reset when the subscriber has caught up.
@@ -104,7 +105,13 @@ impl Drop for Stream {
 }
 
 impl Follower {
-    pub(crate) fn new(link: Arc<Link>, log: LogId, from: Position, seed: u64) -> Follower {
+    pub(crate) fn new(
+        link: Arc<Link>,
+        log: LogId,
+        from: Position,
+        seed: u64,
+        accepts_lost: bool,
+    ) -> Follower {
         let backoff = Backoff::new(seed);
         let (fetched, stream, skips_trimmed, withheld_limit) =
             (None, None, false, WITHHELD_LIMIT_MIN);
@@ -116,6 +123,7 @@ impl Follower {
             stream,
             backoff,
             skips_trimmed,
+            accepts_lost,
             window_bytes: CREDIT_BYTES,
             scan: ScanCheck::new(),
             withheld_limit,
@@ -173,10 +181,11 @@ impl Follower {
     ///
     /// [`ClientError::Server`] names the object of a tiered record that is missing or damaged, or
     /// has been unavailable for `operation_timeout`. With [`ErrorCode::Trimmed`], it says that the
-    /// subscriber has missed tombstones of a compacted log; see [`ScanCheck`].
+    /// subscriber has missed tombstones of a compacted log; see [`ScanCheck`]. With
+    /// [`ErrorCode::Corrupted`], it may name a [lost](crate::Client::with_lost_records) record.
     pub async fn next(&mut self) -> Result<Record, ClientError> {
         loop {
-            if let Some(record) = self.fetched.as_mut().and_then(Walker::next) {
+            if let Some(record) = self.next_fetched()? {
                 return Ok(record);
             }
             let batch = self.fetch().await?;
@@ -191,8 +200,19 @@ impl Follower {
     /// See [`Follower::next`].
     pub async fn next_batch(&mut self) -> Result<Vec<Record>, ClientError> {
         let mut records = vec![self.next().await?];
-        records.extend(std::iter::from_fn(|| self.fetched.as_mut().and_then(Walker::next)));
+        records.extend(std::iter::from_fn(|| self.next_fetched().ok()?));
         Ok(records)
+    }
+
+    /// The next buffered record. After an error, the next call finds the same lost record.
+    fn next_fetched(&mut self) -> Result<Option<Record>, ClientError> {
+        match self.fetched.as_mut().and_then(Walker::next) {
+            Some(record) if !self.accepts_lost && record.is_lost() => {
+                self.rewind(record.position);
+                Err(ClientError::lost(record.position))
+            }
+            next => Ok(next),
+        }
     }
 
     /// Returns the next pushed batch. This method is cancel safe. It bypasses the records that

@@ -30,6 +30,12 @@ pub struct Record {
 }
 
 impl Record {
+    /// Whether this is only the placeholder of a lost record. See
+    /// [`Client::with_lost_records`](crate::Client::with_lost_records).
+    pub fn is_lost(&self) -> bool {
+        self.as_record().is_lost()
+    }
+
     /// Whether the record deletes its key. See
     /// [`NewRecord::tombstone`](crate::NewRecord::tombstone).
     pub fn is_tombstone(&self) -> bool {
@@ -55,6 +61,8 @@ pub struct RecordBatch {
     /// The run-length encoded arrival times. See [`Timestamps`].
     timestamps: Bytes,
     gaps: Option<Arc<Gaps>>,
+    /// The index of the first placeholder of a lost record.
+    first_lost: Option<u32>,
 }
 
 impl RecordBatch {
@@ -67,7 +75,7 @@ impl RecordBatch {
         block: Bytes,
         timestamps: Bytes,
     ) -> Result<RecordBatch, RecordsError> {
-        let mut found = 0;
+        let (mut found, mut first_lost) = (0, None);
         let mut rest = &block[..];
         while !rest.is_empty() {
             if CompressedBlock::begins(rest) {
@@ -85,13 +93,15 @@ impl RecordBatch {
                 return Ok(RecordBatch { gaps: Some(Arc::new(gaps)), ..batch });
             }
             let (record, behind) = split_record(rest)?;
-            record.parts()?;
+            if record.parts()?.is_lost() {
+                first_lost.get_or_insert(found);
+            }
             rest = behind;
             found += 1;
         }
         let stamped = Timestamps::new(&timestamps).records();
         if found == count && (timestamps.is_empty() || stamped == u64::from(count)) {
-            Ok(RecordBatch { first, tail, count, block, timestamps, gaps: None })
+            Ok(RecordBatch { first, tail, count, block, timestamps, gaps: None, first_lost })
         } else {
             Err(RecordsError::CountMismatch { stated: count, found })
         }
@@ -132,6 +142,13 @@ impl RecordBatch {
     #[inline]
     pub fn positions(&self) -> impl Iterator<Item = Position> {
         (0..self.count()).map(|index| position_of(self.first, self.gaps.as_deref(), index))
+    }
+
+    /// The position of the first lost record, and the number of records before it.
+    #[doc(hidden)]
+    pub fn first_lost(&self) -> Option<(Position, u32)> {
+        let index = self.first_lost?;
+        Some((position_of(self.first, self.gaps.as_deref(), index as usize), index))
     }
 
     #[doc(hidden)]

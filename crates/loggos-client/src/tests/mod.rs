@@ -333,7 +333,7 @@ async fn a_refused_retry_leaves_the_outcome_of_a_trim_unknown() {
             served.answer(&retry.failed(code, None));
         });
         let client = Client::connect([address], short(10_000)).await.unwrap();
-        let error = client.trim(Position(3), None).await.unwrap_err();
+        let error = client.trim_unchecked(Position(3), None).await.unwrap_err();
         assert!(matches!(error, ClientError::OutcomeUnknown { .. }), "{error:?}");
         tokio::task::spawn_blocking(move || join(server)).await.unwrap();
     }

@@ -210,7 +210,7 @@ impl<V: Value> Table<V> {
         let options = ReadOptions { records_max: 1, wait: LONG_POLL, ..ReadOptions::default() };
         let mut next = Position(0);
         loop {
-            next = match log.read(next, options).await {
+            next = match log.clone().with_lost_records().read(next, options).await {
                 Ok(batch) if batch.is_empty() => continue,
                 Err(ClientError::Trimmed { first }) => first,
                 batch => batch?.tail(),

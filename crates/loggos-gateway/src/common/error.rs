@@ -56,6 +56,9 @@ pub(crate) enum ApiCode {
     NoSuchToken,
     BeyondTail,
     TimelineChanged,
+    Lost,
+    DeletesRecords,
+    LogExists,
 }
 
 /// The body of every error response.

@@ -103,7 +103,7 @@ export function logSource(name) {
           position: BigInt(record.position),
           timestampMs: record.timestamp_ms,
           headers: (record.headers ?? []).map(header => [header.name, bytesOf(header, "value")]),
-          value: bytesOf(record, "value"),
+          value: record.lost ? new Uint8Array() : bytesOf(record, "value"),
         }));
       } catch (error) {
         if (error.details?.code !== "trimmed") throw error;

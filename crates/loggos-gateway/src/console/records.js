@@ -57,11 +57,14 @@ class RecordTable {
 
   #row({ position, timestampMs, headers, value }) {
     const lines = headers.map(([name, bytes]) => `${name}: ${readable(bytes)}`);
+    const isLost = value.length === 0 && headers.some(([name]) => name === "loggos-lost");
     return tableRow(COLUMNS, [
       String(position),
       dateTime(timestampMs),
       lines.length > 0 && element("pre", {}, lines.join("\n")),
-      valueView(value, this.format.value, `record-${position}`),
+      isLost
+        ? element("strong", {}, "This record is lost.")
+        : valueView(value, this.format.value, `record-${position}`),
     ]);
   }
 }

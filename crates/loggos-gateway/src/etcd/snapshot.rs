@@ -1,6 +1,6 @@
 //! The snapshots and hashes of etcd's service `Maintenance`.
 //!
-//! A snapshot is not in etcd's format. It has a line of JSON for each key of one revision, which
+//! A snapshot is not in etcd's format. It has the lines of an [export](super::export), which
 //! `loggos kv import` reads. These lines are followed by empty lines up to a multiple of 512 bytes,
 //! and the SHA-256 of all preceding bytes, which `etcdctl` expects.
 
@@ -8,48 +8,28 @@ use std::io::{self, BufRead, Read};
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use bytes::Bytes;
 use futures_util::{StreamExt, stream};
-use loggos_client::kv::{self, KeyRange, KeySpace, KeyValue, Range, Replied, Revision};
+use loggos_client::kv::{self, KeyValue, Replied, Revision};
 use loggos_protocol::kv::LARGE_VALUE_BYTES_MAX;
 use ring::digest;
 use serde::{Deserialize, Serialize};
 
 use super::context::Context;
 use super::error::EtcdError;
+use super::export::{Encoder, Entry, SNAPSHOT_BLOCK_BYTES, Source};
 use super::kv::revision_of;
 use super::message::Messages;
 use super::messages::{Empty, HashResponse, RevisionRequest, SnapshotResponse};
-
-/// All keys of one revision, a page at a time.
-struct Pages {
-    space: KeySpace,
-    revision: Revision,
-    next: Option<Bytes>,
-}
-
-impl Pages {
-    fn new(at: &Context, revision: Revision) -> Pages {
-        Pages { space: at.space.clone(), revision, next: Some(Bytes::new()) }
-    }
-
-    async fn next(&mut self) -> Result<Option<Vec<KeyValue>>, EtcdError> {
-        let Some(start) = self.next.take() else { return Ok(None) };
-        let range = Range { revision: self.revision, ..Range::new(KeyRange::starting_at(start)) };
-        let found;
-        (found, self.next) = self.space.page(range).await?.value;
-        Ok(Some(found.kvs))
-    }
-}
 
 /// Hashes all keys at a revision. The result is not comparable with etcd's hashes.
 pub(super) async fn hash(at: Context, request: RevisionRequest) -> Result<HashResponse, EtcdError> {
     let Replied { header, value } = at.space.status().await?;
     let revision =
         if request.revision > 0 { revision_of(request.revision) } else { header.revision };
-    let (mut pages, mut hash) = (Pages::new(&at, revision), crc32fast::Hasher::new());
+    let (mut pages, mut hash) =
+        (Source::without_leases(&at.space, revision), crc32fast::Hasher::new());
     hash.update(&revision.0.to_le_bytes());
-    while let Some(page) = pages.next().await? {
+    while let Some(page) = pages.next_page().await? {
         page.iter().for_each(|kv| hash.update(&SnapshotLine::encode(kv)));
     }
     // etcd reports -1 if the history was never compacted.
@@ -64,7 +44,7 @@ pub(super) async fn hash(at: Context, request: RevisionRequest) -> Result<HashRe
     })
 }
 
-/// One key in a snapshot.
+/// One key in a snapshot of version 0.3.0 or earlier, which has no revisions and no leases.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct SnapshotLine {
     key: String,
@@ -119,7 +99,8 @@ impl SnapshotLine {
 /// A snapshot that is being sent.
 struct Snapshot {
     at: Context,
-    pages: Option<(kv::Header, Pages)>,
+    source: Option<(kv::Header, Source)>,
+    encoder: Encoder,
     sum: digest::Context,
     sent_bytes: usize,
 }
@@ -127,18 +108,26 @@ struct Snapshot {
 impl Snapshot {
     /// Returns the next chunk, and the state to continue with unless this chunk is the last.
     async fn next(mut self) -> Result<(SnapshotResponse, Option<Snapshot>), EtcdError> {
-        let (header, mut pages) = match self.pages.take() {
+        let mut blob = Vec::new();
+        let (header, mut source) = match self.source.take() {
             Some(begun) => begun,
             None => {
-                let header = self.at.space.status().await?.header;
-                (header, Pages::new(&self.at, header.revision))
+                let mut header = self.at.space.status().await?.header;
+                let source = Source::open(&self.at.space).await?;
+                (header.revision, blob) = (source.revision, self.encoder.begin(&source, true));
+                (header, source)
             }
         };
-        let page = pages.next().await?;
-        let padding = || vec![b'\n'; 512 - self.sent_bytes % 512];
-        let lines = |page: &Vec<KeyValue>| page.iter().flat_map(SnapshotLine::encode).collect();
-        let mut blob = page.as_ref().map_or_else(padding, lines);
-        if blob.is_empty() {
+        let page = source.next_page().await?;
+        let is_last = page.is_none();
+        for kv in page.into_iter().flatten() {
+            blob.extend(self.encoder.entry(Entry::Key(kv)));
+        }
+        if is_last {
+            blob.extend(self.encoder.end());
+            let end = (self.sent_bytes + blob.len()).next_multiple_of(SNAPSHOT_BLOCK_BYTES);
+            blob.resize(end - self.sent_bytes, b'\n');
+        } else if blob.is_empty() {
             // The page had only deleted keys. Send a space, so that no chunk is empty.
             blob.push(b' ');
         }
@@ -146,13 +135,13 @@ impl Snapshot {
         self.sent_bytes += blob.len();
         let mut response =
             SnapshotResponse { header: self.at.header(header), remaining_bytes: 0, blob };
-        if page.is_none() {
+        if is_last {
             response.blob.extend_from_slice(self.sum.finish().as_ref());
             return Ok((response, None));
         }
         // This is a lower bound, because the total size is unknown until the end.
         response.remaining_bytes = digest::SHA256_OUTPUT_LEN as u64;
-        Ok((response, Some(Snapshot { pages: Some((header, pages)), ..self })))
+        Ok((response, Some(Snapshot { source: Some((header, source)), ..self })))
     }
 }
 
@@ -162,7 +151,8 @@ pub(super) fn snapshot(at: Context, _: Messages<Empty>) -> Messages<SnapshotResp
         Some(snapshot) => snapshot.next().await.map(Some),
         None => Ok(None),
     };
-    stream::try_unfold(Some(Snapshot { at, pages: None, sum, sent_bytes: 0 }), next).boxed()
+    let first = Snapshot { at, source: None, encoder: Encoder::default(), sum, sent_bytes: 0 };
+    stream::try_unfold(Some(first), next).boxed()
 }
 
 #[cfg(test)]

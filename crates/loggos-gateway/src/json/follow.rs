@@ -231,7 +231,8 @@ impl Feed {
     }
 
     fn follow(&self, scan: ScanCheck) -> Follower {
-        let follower = self.log.follow(Position(self.start.next)).with_scan_check(scan);
+        let log = self.log.clone().with_lost_records();
+        let follower = log.follow(Position(self.start.next)).with_scan_check(scan);
         if self.skips_trimmed { follower.skip_trimmed() } else { follower }
     }
 

@@ -181,7 +181,7 @@ struct ChangeBody {
     /// For how many seconds a repetition is recognised: 1 to 3600, which is the default. Give 600
     /// at most if each request has its own `client_id`.
     keep_s: Option<u64>,
-    /// For a deletion: reject an empty `prefix`, instead of deleting all keys.
+    /// Has no effect: a deletion always rejects an empty `prefix`.
     #[serde(default)]
     strict: bool,
     /// For a deletion: delete all keys. An alternative to `key` and `prefix`.
@@ -211,7 +211,7 @@ impl ChangeBody {
             return Err(ApiError::bad_request("a condition needs a `key`"));
         }
         let keys = match (self.key.clone(), self.prefix.clone(), self.all) {
-            (None, Some(prefix), false) if prefix.is_empty() && self.strict => {
+            (None, Some(prefix), false) if prefix.is_empty() => {
                 return Err(ApiError::bad_request("`prefix` is empty; `all` deletes all keys"));
             }
             (Some(key), None, false) => KeyRange::key(key),
@@ -331,9 +331,6 @@ pub(crate) struct Deleted {
     consensus: Consensus,
     /// The number of deleted keys.
     deleted: u64,
-    /// Present if `prefix` was empty, so that all keys were deleted.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    warning: Option<&'static str>,
 }
 
 /// Deletes a key, the keys with a prefix, or all keys.
@@ -351,11 +348,9 @@ pub(crate) async fn delete(
 ) -> JsonReply<Deleted> {
     let body = ChangeBody::read(&caller, &headers, body).await?;
     let txn = body.deletion()?;
-    let warning = (body.prefix.as_deref() == Some(""))
-        .then_some("`prefix` is empty, so all keys were deleted; `strict` refuses such a prefix");
     let done = body.apply(open(&caller, query.space.as_deref()).await?, txn).await?;
     let deleted = if let [OpResult::Delete(count, _)] = done.value.results[..] { count } else { 0 };
-    Ok(SortedJson(Deleted { consensus: done.header.into(), deleted, warning }))
+    Ok(SortedJson(Deleted { consensus: done.header.into(), deleted }))
 }
 
 // ---- reads --------------------------------------------------------------------------------------

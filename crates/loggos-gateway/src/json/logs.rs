@@ -150,7 +150,10 @@ pub(crate) struct CreateBody {
     spread: bool,
 }
 
-/// Creates a log. An existing log with this name is left unchanged.
+/// Creates a log.
+///
+/// An existing log with this name is left unchanged. If it differs in a setting that the request
+/// names, the request fails with 409 `log_exists`.
 #[cfg_attr(test, utoipa::path(
     post, path = "/api/v1/logs", tag = "logs",
     request_body = inline(CreateBody),
@@ -174,7 +177,8 @@ pub(crate) async fn create(
     refuse_parameters(&uri, is_setting)?;
     let CreateBody { name, record_bytes_max, retention, compaction, spread } =
         read_json(&headers, body).await?;
-    let compaction = compaction.map(|change| change.apply(None)).transpose()?;
+    let (asked, compaction) =
+        (compaction, compaction.map(|change| change.apply(None)).transpose()?);
     let named = LogConfig::named(&name);
     let config = LogConfig {
         record_bytes_max: record_bytes_max.unwrap_or(named.record_bytes_max),
@@ -209,6 +213,13 @@ pub(crate) async fn create(
     let (log, mut found) = (client.of_log(LogId(found.log)), Log::from(found));
     if status == StatusCode::OK {
         found.compaction = Compaction::of(&log, ReadLevel::ReadIndex).await?;
+        if record_bytes_max.is_some_and(|bytes| bytes != found.record_bytes_max)
+            || retention.apply(found.retention) != found.retention
+            || asked.is_some_and(|asked| !asked.is_met_by(found.compaction.as_ref()))
+        {
+            let why = format!("the log {name:?} already exists with other settings");
+            return Err(ApiError::new(StatusCode::CONFLICT, ApiCode::LogExists, why));
+        }
     } else if compaction.is_some() {
         found.compaction =
             Compaction::of(&log, ReadLevel::ReadIndex).await.map_err(after_effect)?;
@@ -308,6 +319,10 @@ pub(crate) struct ChangeBody {
     #[serde(default, deserialize_with = "named")]
     #[cfg_attr(test, schema(value_type = Option<CompactionChange>))]
     compaction: Option<Option<CompactionChange>>,
+    /// Apply the change even if it deletes records that the log holds now. Without this, such a
+    /// change fails with 409 `deletes_records`.
+    #[serde(default)]
+    force: bool,
 }
 
 /// Changes how much of a log is kept. Omitted limits stay unchanged, and null removes a limit.
@@ -324,17 +339,35 @@ pub(crate) async fn change(
     headers: HeaderMap,
     body: Body,
 ) -> JsonReply<Log> {
-    let ChangeBody { retention, compaction } = read_json(&headers, body).await?;
+    let ChangeBody { retention, compaction, force } = read_json(&headers, body).await?;
     if retention.is_none() && compaction.is_none() {
         return Err(ApiError::bad_request("give `retention`, `compaction` or both"));
     }
-    let mut found = Log::from(caller.find_log(&name, ReadLevel::ReadIndex).await?);
+    let status = caller.find_log(&name, ReadLevel::ReadIndex).await?;
+    let mut found = Log::from(status.clone());
     let log = caller.client().await?.of_log(LogId(found.log));
     found.retention = retention.unwrap_or_default().apply(found.retention);
     found.retention.validate().map_err(ApiError::bad_request)?;
     found.compaction = Compaction::of(&log, ReadLevel::ReadIndex).await?;
-    if let Some(change) = compaction {
+    if compaction.is_some() {
         require_own_compaction(&log, &name).await?;
+    }
+    if retention.is_some() && found.retention != Retention::default() {
+        require_ordinary(&name, "given a retention").map_err(ApiError::bad_request)?;
+    }
+    if !force {
+        let begins_compaction = compaction.flatten().is_some() && found.compaction.is_none();
+        let loss = if begins_compaction && found.first < found.tail {
+            Some("compaction deletes all but the latest record of each key".to_owned())
+        } else {
+            log.retention_loss(&status, found.retention).await
+        };
+        if let Some(loss) = loss {
+            let why = format!("{loss}; add `\"force\": true` if you mean that");
+            return Err(ApiError::new(StatusCode::CONFLICT, ApiCode::DeletesRecords, why));
+        }
+    }
+    if let Some(change) = compaction {
         log.set_compaction(
             change.map(|change| change.apply(found.compaction.as_ref())).transpose()?,
         )
@@ -345,7 +378,7 @@ pub(crate) async fn change(
     if retention.is_some() {
         let failed =
             |error| if compaction.is_some() { after_effect(error) } else { ApiError::from(error) };
-        log.set_retention(found.retention).await.map_err(failed)?;
+        log.force_retention(found.retention).await.map_err(failed)?;
     }
     Ok(SortedJson(found))
 }
@@ -402,9 +435,9 @@ pub(crate) struct TrimBody {
     #[serde(default, deserialize_with = "fence")]
     #[cfg_attr(test, schema(value_type = Option<u64>, minimum = 1))]
     fence: Option<FenceToken>,
-    /// Fail with 412 `beyond_tail` if `before` is beyond the tail, instead of dropping all records.
-    #[serde(default)]
-    strict: bool,
+    /// Has no effect: a position beyond the tail always fails with 412 `beyond_tail`.
+    #[serde(default, rename = "strict")]
+    _strict: bool,
     /// Drop all records. Cannot be combined with `before`.
     #[serde(default)]
     all: bool,
@@ -415,14 +448,11 @@ pub(crate) struct TrimBody {
 pub(crate) struct Trimmed {
     /// The position of the oldest retained record.
     first: u64,
-    /// Present if `before` was beyond the tail, so that all records were dropped.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    warning: Option<String>,
 }
 
 /// Drops the records below a position, or all records.
 ///
-/// A request with a position up to the tail is safe to repeat.
+/// A request with a position is safe to repeat.
 #[cfg_attr(test, utoipa::path(
     post, path = "/api/v1/logs/{name}/trim", tag = "logs",
     params(crate::json::openapi::LogName),
@@ -436,7 +466,7 @@ pub(crate) async fn trim(
     headers: HeaderMap,
     body: Body,
 ) -> JsonReply<Trimmed> {
-    let TrimBody { before, fence, strict, all } = read_json(&headers, body).await?;
+    let TrimBody { before, fence, all, .. } = read_json(&headers, body).await?;
     if before.is_some() == all {
         return Err(ApiError::bad_request("give either `before` or `\"all\": true`"));
     }
@@ -445,20 +475,11 @@ pub(crate) async fn trim(
     let trim = |log: Client| async move {
         match before {
             None => Ok(log.trim_all(fence).await?),
-            Some(before) if strict => log.trim_strict(before, fence).await,
-            Some(before) => Ok(log.trim(before, fence).await?),
+            Some(before) => log.trim_strict(before, fence).await,
         }
     };
     match caller.with_log(&name, trim).await {
-        Ok(first) => {
-            let warning = before.filter(|before| *before > first).map(|before| {
-                format!(
-                    "position {before} is beyond the tail, so all records were dropped; \
-                     `strict` refuses such a position"
-                )
-            });
-            Ok(SortedJson(Trimmed { first: first.0, warning }))
-        }
+        Ok(first) => Ok(SortedJson(Trimmed { first: first.0 })),
         // The client library's error omits the current fencing token, so look it up.
         Err(error) if error.code == ApiCode::Fenced => {
             let now = caller.find_log(&name, ReadLevel::ReadIndex).await;

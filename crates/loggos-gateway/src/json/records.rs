@@ -93,6 +93,15 @@ struct JsonRecord<'r> {
     value: Option<&'r str>,
     #[serde(skip_serializing_if = "Option::is_none")]
     value_base64: Option<String>,
+    /// Present instead of a value if an operator has given the record up as lost.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    lost: Option<bool>,
+}
+
+/// Returns `value` and `value_base64`. A lost record has neither, so that it cannot be taken for an
+/// empty one.
+fn value_of(record: &Record, encoding: Encoding) -> (Option<&str>, Option<String>) {
+    if record.is_lost() { (None, None) } else { encoding.encode(&record.bytes) }
 }
 
 /// Adds `{"position":7,"timestamp_ms":…,"value":"text"}`, or the same with `value_base64`. Headers
@@ -102,7 +111,7 @@ pub(crate) fn write_json(record: &Record, encoding: Encoding, out: &mut Vec<u8>)
         let (value, value_base64) = encoding.encode(bytes);
         JsonHeader { name, value, value_base64 }
     };
-    let (value, value_base64) = encoding.encode(&record.bytes);
+    let (value, value_base64) = value_of(record, encoding);
     let record = JsonRecord {
         position: record.position.0,
         timestamp_ms: record.timestamp_ms,
@@ -110,6 +119,7 @@ pub(crate) fn write_json(record: &Record, encoding: Encoding, out: &mut Vec<u8>)
         headers: record.headers.iter().map(header).collect(),
         value,
         value_base64,
+        lost: record.is_lost().then_some(true),
     };
     serde_json::to_writer(out, &record).expect("memory takes numbers and text");
 }
@@ -439,6 +449,7 @@ async fn read_until(
     options: ReadOptions,
     until: Instant,
 ) -> Result<RecordBatch, ClientError> {
+    let log = log.with_lost_records();
     let (mut next, skips_trimmed) = match from {
         Start::Position(position) => (position, false),
         Start::Time(timestamp_ms) => (log.find_time(timestamp_ms, options.level).await?, true),
@@ -536,7 +547,8 @@ pub(crate) async fn show(
 ) -> Result<Response, ApiError> {
     let options = ReadOptions { records_max: 1, ..ReadOptions::default() };
     let position = Position(position);
-    let read = |log: Client| async move { log.try_read(position, options).await };
+    let read =
+        |log: Client| async move { log.with_lost_records().try_read(position, options).await };
     let read = || async { Ok(((), caller.with_log(&name, read).await?)) };
     let ((), batch, admission) = caller.app.huge_responses.admit(read).await?;
     let record =
@@ -550,6 +562,10 @@ pub(crate) async fn show(
             };
             ApiError::new(StatusCode::NOT_FOUND, ApiCode::NoSuchRecord, why)
         })?;
+    if record.is_lost() {
+        let why = format!("the record at position {position} is lost for good");
+        return Err(ApiError::new(StatusCode::GONE, ApiCode::Lost, why));
+    }
     let headers = [
         (header::CONTENT_TYPE, HeaderValue::from_static("application/octet-stream")),
         (TIMESTAMP_HEADER, HeaderValue::from(record.timestamp_ms)),
@@ -597,6 +613,9 @@ struct Entry {
     /// Replaces `command` if the record is not UTF-8.
     #[serde(skip_serializing_if = "Option::is_none")]
     command_base64: Option<String>,
+    /// Replaces `command` if an operator has given the record up as lost.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    lost: Option<bool>,
 }
 
 /// Reads an inclusive range of a log, using the terms of other replicated logs.
@@ -640,13 +659,14 @@ pub(crate) async fn entries(
 }
 
 fn entry(record: &Record, term: u64) -> Entry {
-    let (command, command_base64) = Encoding::Auto.encode(&record.bytes);
+    let (command, command_base64) = value_of(record, Encoding::Auto);
     Entry {
         index: record.position.0,
         term,
         timestamp: record.timestamp_ms,
         command: command.map(str::to_owned),
         command_base64,
+        lost: record.is_lost().then_some(true),
     }
 }
 

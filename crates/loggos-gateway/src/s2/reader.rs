@@ -152,7 +152,14 @@ impl Reader {
             let level = if is_known { ReadLevel::ReadIndex } else { ReadLevel::Lease };
             let records_max = allowance.count as u32;
             let options = ReadOptions { level, records_max, bytes_max: READ_BYTES_MAX, wait };
-            match self.log.try_read(Position(self.next), options).await.map_err(ClientError::from) {
+            match self
+                .log
+                .clone()
+                .with_lost_records()
+                .try_read(Position(self.next), options)
+                .await
+                .map_err(ClientError::from)
+            {
                 Err(ClientError::Trimmed { first }) => {
                     (self.next, self.is_at_tail) = (first.0, false)
                 }

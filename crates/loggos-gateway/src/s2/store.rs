@@ -98,7 +98,14 @@ impl StreamLog {
     pub(super) async fn record_before(&self, end: u64) -> S2Result<Option<Record>> {
         let Some(position) = end.checked_sub(1) else { return Ok(None) };
         let options = ReadOptions { records_max: 1, ..ReadOptions::default() };
-        match self.client.try_read(Position(position), options).await.map_err(ClientError::from) {
+        match self
+            .client
+            .clone()
+            .with_lost_records()
+            .try_read(Position(position), options)
+            .await
+            .map_err(ClientError::from)
+        {
             Err(ClientError::Trimmed { .. }) => Ok(None),
             batch => Ok(batch?.iter().next()),
         }
@@ -239,7 +246,7 @@ impl Store {
             if set == wanted {
                 return Ok(());
             }
-            log.client.set_retention(wanted).await?;
+            log.client.force_retention(wanted).await?;
             set = wanted;
             wanted = self.catalog.read(|view| stream.find_in(view).map(retention_of)).await?;
         }
@@ -251,7 +258,7 @@ impl Store {
         for _ in 0..ATTEMPTS_MAX {
             let log = self.find_log(stream).await?.filter(|log| log.status.first < before);
             let Some(StreamLog { client, status }) = log else { return Ok(()) };
-            match client.trim(Position(before), Some(FenceToken(status.fence))).await {
+            match client.trim_unchecked(Position(before), Some(FenceToken(status.fence))).await {
                 Err(ClientError::Server { code: loggos_client::ErrorCode::Fenced, .. }) => {}
                 trimmed => return Ok(trimmed.map(drop)?),
             }

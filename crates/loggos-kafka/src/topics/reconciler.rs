@@ -154,7 +154,7 @@ impl Reconciler<'_> {
             opened
                 .retain(|(_, retention)| retention.is_none_or(|old| is_changing && old != wanted));
             if !opened.is_empty() {
-                let set = opened.iter().map(|(log, _)| log.set_retention(wanted));
+                let set = opened.iter().map(|(log, _)| log.force_retention(wanted));
                 let set = try_join_all(set).await;
                 self.correct_late_retention(topic).await?;
                 set?;

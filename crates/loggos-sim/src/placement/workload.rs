@@ -90,7 +90,7 @@ impl Worker {
             match rng.below(24) {
                 0 => {
                     self.ledger.borrow_mut().trimmed = retained;
-                    if self.client.trim(Position(retained), None).await.is_ok() {
+                    if self.client.trim_unchecked(Position(retained), None).await.is_ok() {
                         self.count(Count::Trimmed);
                     }
                 }

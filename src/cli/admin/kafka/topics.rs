@@ -27,7 +27,7 @@ pub(super) fn run(command: &TopicsCommand) -> Result<(), CliError> {
             let mut settings = change.settings.clone();
             settings.extend(unset.iter().map(|name| (name.clone(), None)));
             if !yes && settings.iter().any(|(name, _)| RETENTION_SETTINGS.contains(&&**name)) {
-                ask(&change.target, &change.topic, "A shorter retention deletes some. Continue?")?;
+                confirm_loss(&change.target, &change.topic, "this setting can delete")?;
             }
             as_operator(&change.target, async |operator| {
                 operator.alter(&change.topic, change.partitions, &settings).await
@@ -35,24 +35,18 @@ pub(super) fn run(command: &TopicsCommand) -> Result<(), CliError> {
         }
         TopicsCommand::Delete { topic, target, yes } => {
             if !yes {
-                ask(target, topic, "Delete it?")?;
+                confirm_loss(target, topic, "this deletes")?;
             }
             as_operator(target, async |operator| operator.delete(topic).await)
         }
     }
 }
 
-/// Asks the question at a terminal, if the topic has records.
-fn ask(target: &TargetArgs, name: &str, question: &str) -> Result<(), CliError> {
-    if confirm::is_interactive()
-        && let records @ 1.. = read(target, Some(name))?[0].records
-    {
-        confirm::ask(&format!(
-            "The topic {name:?} has {}. {question}",
-            counted(records, "record")
-        ))?;
-    }
-    Ok(())
+/// Requires a confirmation if the topic has records.
+fn confirm_loss(target: &TargetArgs, name: &str, verb: &str) -> Result<(), CliError> {
+    let records @ 1.. = read(target, Some(name))?[0].records else { return Ok(()) };
+    let effect = format!("{verb} the {} of the topic {name:?}", counted(records, "record"));
+    confirm::require(&effect, "--yes", false)
 }
 
 /// Reads the named topic, or else all of them.

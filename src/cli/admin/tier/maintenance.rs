@@ -44,21 +44,19 @@ pub(super) fn take_over(client: &Client, replica: Option<&str>) -> Result<(), Cl
         }
     })?;
     note!("The tier belongs to this cluster now. Check it with `loggos tier verify`.");
-    for group in skipped {
-        warning!(
+    if let Some(unknown) = describe_unknown(report.unknown_objects) {
+        warning!("{unknown}; they may hold the last copy of records that this cluster lacks");
+    }
+    let skipped = skipped.iter().map(|group| {
+        format!(
             "group {group} has no tier: save any records that it has lost with `loggos restore \
              --from-tier --allow-gaps`, move group-{0:04} and heads-{0:04} out of the store, and \
              repeat `loggos cluster set --tier`",
             group.0
-        );
-    }
-    if let Some(unknown) = describe_unknown(report.unknown_objects) {
-        warning!("{unknown}; they may hold the last copy of records that this cluster lacks");
-    }
-    if let Some(loss) = report.loss {
-        warning!("{loss}");
-    }
-    Ok(())
+        )
+    });
+    let problems = Vec::from_iter(report.loss.into_iter().chain(skipped));
+    if problems.is_empty() { Ok(()) } else { Err(CliError::unknown(problems.join("; "))) }
 }
 
 pub(super) fn rebuild(client: &Client) -> Result<(), CliError> {

@@ -60,13 +60,13 @@ impl<R: Read> Reader<R> {
         line.pop_if(|byte| *byte == b'\n');
         let (has_mark, is_wide) =
             (number == 1 && line.starts_with(UTF8_BOM), number == 1 && is_utf16(&line));
-        if self.is_text && is_wide {
-            return Err(CliError::usage("the input is in UTF-16; convert it to UTF-8"));
+        if is_wide {
+            return Err(CliError::usage(
+                "the input is in UTF-16; convert it to UTF-8, or append it whole with --file",
+            ));
         } else if self.is_text {
             line.drain(..if has_mark { UTF8_BOM.len() } else { 0 });
             line.pop_if(|byte| *byte == b'\r');
-        } else if is_wide {
-            warning!("the input looks like UTF-16, which is not split correctly; use UTF-8");
         } else if (has_mark || line.ends_with(b"\r"))
             && !std::mem::replace(&mut self.has_warned, true)
         {

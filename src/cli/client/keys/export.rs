@@ -4,50 +4,14 @@ use std::collections::BTreeMap;
 use std::io::{self, BufWriter, Write};
 use std::path::Path;
 
-use bytes::Bytes;
-use loggos_client::kv::{
-    KeyRange, KeySpace, KeyValue, KvError, LeaseId, Range, Rejection, Revision,
-};
+use loggos_client::kv::{KeySpace, KeyValue, LeaseId};
 use loggos_gateway::RemoteEtcd;
+use loggos_gateway::key_export::{Encoder, Entry, Source};
 
-use super::export_file::{Encoder, Entry};
-use super::{ENDED_LEASE_TTL_S, etcd};
+use super::etcd;
 use crate::cli::args::ExportArgs;
 use crate::cli::error::CliError;
 use crate::cli::output::Output;
-
-/// A key space that is being read.
-struct Source<'a> {
-    space: &'a KeySpace,
-    revision: Revision,
-    /// The time to live of each lease, in seconds.
-    leases: BTreeMap<LeaseId, u64>,
-    next: Option<Bytes>,
-    keys_read: usize,
-}
-
-impl Source<'_> {
-    async fn open(space: &KeySpace) -> Result<Source<'_>, KvError> {
-        let (listed, mut leases) = (space.leases().await?, BTreeMap::new());
-        for id in listed.value {
-            let ttl_s = match space.lease(id, false).await {
-                Err(KvError::Rejected(Rejection::LeaseNotFound)) => ENDED_LEASE_TTL_S,
-                found => found?.value.ttl_s,
-            };
-            leases.insert(id, ttl_s);
-        }
-        let revision = listed.header.revision;
-        Ok(Source { space, revision, leases, next: Some(Bytes::new()), keys_read: 0 })
-    }
-
-    async fn next_page(&mut self) -> Result<Option<Vec<KeyValue>>, KvError> {
-        let Some(start) = self.next.take() else { return Ok(None) };
-        let range = Range { revision: self.revision, ..Range::new(KeyRange::starting_at(start)) };
-        let (found, next) = self.space.page(range).await?.value;
-        (self.next, self.keys_read) = (next, self.keys_read + found.kvs.len());
-        Ok(Some(found.kvs))
-    }
-}
 
 pub(super) async fn run(
     args: &ExportArgs,
@@ -68,14 +32,11 @@ pub(super) async fn run(
 }
 
 async fn encode(
-    source: &mut Source<'_>,
+    source: &mut Source,
     mut write: impl FnMut(Vec<u8>) -> Result<(), CliError>,
 ) -> Result<(), CliError> {
     let mut encoder = Encoder::default();
-    write(encoder.header(source.revision))?;
-    for (id, ttl_s) in &source.leases {
-        write(encoder.entry(Entry::Lease(*id, *ttl_s)))?;
-    }
+    write(encoder.begin(source, false))?;
     while let Some(page) = source.next_page().await? {
         page.into_iter().try_for_each(|kv| write(encoder.entry(Entry::Key(kv))))?;
     }
@@ -83,7 +44,7 @@ async fn encode(
 }
 
 /// The file appears only when it is complete, and only its owner can read it.
-async fn to_file(source: &mut Source<'_>, file: &Path) -> Result<(), CliError> {
+async fn to_file(source: &mut Source, file: &Path) -> Result<(), CliError> {
     let cannot = |error: io::Error| CliError::failed(format!("{}: {error}", file.display()));
     if file.symlink_metadata().is_ok() {
         let name = file.display();
@@ -100,7 +61,7 @@ async fn to_file(source: &mut Source<'_>, file: &Path) -> Result<(), CliError> {
     std::fs::File::open(folder).and_then(|folder| folder.sync_all()).map_err(cannot)
 }
 
-async fn to_etcd(source: &mut Source<'_>, mut etcd: RemoteEtcd) -> Result<(), CliError> {
+async fn to_etcd(source: &mut Source, mut etcd: RemoteEtcd) -> Result<(), CliError> {
     if let (_, keys @ 1..) = etcd.status().await.map_err(etcd::failed)? {
         return Err(CliError::failed(format!("etcd must be empty, but its key count is {keys}")));
     }

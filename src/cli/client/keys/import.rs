@@ -8,15 +8,16 @@ use std::path::Path;
 use loggos_client::kv::{
     Import, ImportError, KeySpace, KeyValue, LeaseId, Put, Rejection, Revision, Txn,
 };
+use loggos_gateway::key_export::{Decoder, ENDED_LEASE_TTL_S, Entry, read_line};
 use loggos_gateway::{RemoteEtcd, SnapshotLine};
 use loggos_protocol::kv::{KEY_BYTES_MAX, LARGE_VALUE_BYTES_MAX, VALUE_BYTES_MAX};
 
-use super::export_file::{Decoder, Entry, read_line};
-use super::{ENDED_LEASE_TTL_S, etcd};
-use crate::cli::args::ImportArgs;
+use super::etcd;
+use crate::cli::args::{ImportArgs, now_ms};
+use crate::cli::client::confirm;
 use crate::cli::error::CliError;
 
-/// The maximum keys and bytes per transaction when importing a snapshot.
+/// The maximum keys and bytes per transaction when importing a snapshot without revisions.
 const IMPORT_KEYS_MAX: usize = 256;
 const IMPORT_BYTES_MAX: usize = VALUE_BYTES_MAX;
 
@@ -37,9 +38,9 @@ pub(super) async fn run(args: &ImportArgs, space: &KeySpace) -> Result<u64, CliE
     let imported = match (&args.from_etcd, &args.file) {
         (Some(endpoints), _) => {
             let etcd = etcd::connect(endpoints, &args.etcd, args.at.target.timeout).await?;
-            from_etcd(etcd, &mut import).await
+            from_etcd(etcd, &mut import, args.allow_stale).await
         }
-        (None, Some(file)) => from_file(file, space, &mut import).await,
+        (None, Some(file)) => from_file(file, space, &mut import, args.without_revisions).await,
         (None, None) => unreachable!("clap requires a source"),
     };
     if imported.is_err()
@@ -72,7 +73,11 @@ async fn commit(import: &mut Import, revision: Revision) -> Result<(), CliError>
     Ok(())
 }
 
-async fn from_etcd(mut etcd: RemoteEtcd, import: &mut Import) -> Result<u64, CliError> {
+async fn from_etcd(
+    mut etcd: RemoteEtcd,
+    import: &mut Import,
+    may_be_stale: bool,
+) -> Result<u64, CliError> {
     let (revision, count) = etcd.status().await.map_err(etcd::failed)?;
     let mut leases = BTreeSet::from([LeaseId::NONE]);
     for (id, ttl_s) in etcd.leases().await.map_err(etcd::failed)? {
@@ -95,18 +100,27 @@ async fn from_etcd(mut etcd: RemoteEtcd, import: &mut Import) -> Result<u64, Cli
     if latest == revision {
         return commit(import, revision).await.map(|()| count);
     }
-    // etcd's clients have seen later revisions. Skipping those makes their watches fail, where they
-    // would otherwise resume among different events.
-    let now_us = Revision(crate::cli::args::now_ms() * 1000);
-    commit(import, now_us.max(latest.next())).await?;
-    warning!(
-        "etcd changed during the import, and its changes after revision \
-         {revision} are missing. For an exact copy, stop its clients and import again"
-    );
-    Ok(count)
+    if !may_be_stale {
+        return Err(CliError::failed(format!(
+            "nothing was imported: etcd changed during the import; stop its clients, or add \
+             --allow-stale to copy revision {revision} without the later changes"
+        )));
+    }
+    commit(import, unused_revision(latest)).await.map(|()| count)
 }
 
-async fn from_file(file: &Path, space: &KeySpace, import: &mut Import) -> Result<u64, CliError> {
+/// A revision that the source has not reached, although it went on after `seen`. Continuing from
+/// there repeats no fencing token, and makes watches fail instead of resuming among other events.
+fn unused_revision(seen: Revision) -> Revision {
+    Revision(now_ms() * 1000).max(seen.next())
+}
+
+async fn from_file(
+    file: &Path,
+    space: &KeySpace,
+    import: &mut Import,
+    may_lack_revisions: bool,
+) -> Result<u64, CliError> {
     let name = file.display();
     let bad = |why: String| CliError::usage(format!("{name}: {why}"));
     let mut input: Box<dyn BufRead> = if file == Path::new("-") && !file.exists() {
@@ -121,17 +135,26 @@ async fn from_file(file: &Path, space: &KeySpace, import: &mut Import) -> Result
             let hint = hint_for(&first_line);
             CliError::usage(format!("{name} is not a complete Loggos snapshot or export{hint}"))
         })?;
+        let leased = puts.iter().filter(|put| put.lease != Some(LeaseId::NONE)).count();
+        let loss = format!(
+            "{name} is a snapshot of an older version, so fencing tokens start over, and its \
+             {leased} keys with a lease are left out"
+        );
+        confirm::require(&loss, "--without-revisions", may_lack_revisions)?;
         return put_all(space, puts).await;
     };
     let mut count = 0;
-    while let Some(entry) = decoder.next(&mut input).map_err(bad)? {
+    while let Some(entry) = decoder.next_entry(&mut input).map_err(bad)? {
         count += u64::from(matches!(entry, Entry::Key(_)));
         match entry {
             Entry::Lease(id, ttl_s) => import.add_lease(id, ttl_s).await?,
             Entry::Key(kv) => add_key(import, kv).await?,
         }
     }
-    commit(import, decoder.revision).await.map(|()| count)
+    let Decoder { revision, is_snapshot, .. } = decoder;
+    commit(import, if is_snapshot { unused_revision(revision) } else { revision })
+        .await
+        .map(|()| count)
 }
 
 /// Recognises the wrong files that people are likely to try.

@@ -37,8 +37,8 @@ fn restore_to_a_time_undoes_compaction_and_deletion() {
     write(&events, "aaa");
     backup(&source, &set);
     let until = std::time::UNIX_EPOCH.elapsed().unwrap().as_millis().to_string();
-    source.command(&format!("log set events {EAGER}")).unwrap();
-    source.command("log delete prices").unwrap();
+    source.command(&format!("log set events --yes {EAGER}")).unwrap();
+    source.command("log delete prices --yes").unwrap();
     backup(&source, &set);
 
     assert_eq!(restore(&target, &set, &["--until", &until]), Some(0));
@@ -109,7 +109,7 @@ fn size_limit_grows_for_a_log_that_was_compacted_only_between_two_points() {
     let (set, log) = (folder(&source), open(&source, "prices"));
     write(&log, "aaa");
     backup(&source, &set);
-    source.command(&format!("log set prices {EAGER}")).unwrap();
+    source.command(&format!("log set prices --yes {EAGER}")).unwrap();
     wait_until_left(&log, &[2]);
     source.command("log set prices --no-compact").unwrap();
     backup(&source, &set);

@@ -75,7 +75,7 @@ fn restore_that_began_without_retention_or_tokens_is_only_resumed_without_them()
 fn restore_is_not_resumed_from_a_point_before_a_trim_or_with_another_age() {
     let (source, target) = (Cluster::start(1), Cluster::start(1));
     let (set, log) = (folder(&source), create(&source.client(), "last"));
-    log.set_retention(Retention { age_s: Some(3600), ..Retention::default() }).unwrap();
+    log.force_retention(Retention { age_s: Some(3600), ..Retention::default() }).unwrap();
     log.append(&["x", "y"]).unwrap();
     backup(&source, &set);
     log.trim(Position(1), None).unwrap();
@@ -123,7 +123,7 @@ fn topics_and_streams_keep_the_limits_that_a_restore_has_lifted() {
     in_basin(&http, "POST /v1/streams/s/records", &records).ok();
     let until = std::time::UNIX_EPOCH.elapsed().unwrap().as_millis().to_string();
     std::thread::sleep(std::time::Duration::from_millis(20));
-    source.command("kafka topics set clicks retention.ms=7654000").unwrap();
+    source.command("kafka topics set clicks retention.ms=7654000 --yes").unwrap();
     in_basin(&http, "PATCH /v1/streams/s", &json!({"retention_policy": {"age": 7654}})).ok();
     let limited = |cluster: &Cluster| {
         contents(cluster).values().filter(|(log, _)| log.retention.age_s == Some(7654)).count()

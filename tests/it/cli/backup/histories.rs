@@ -44,7 +44,7 @@ fn a_set_is_not_continued_after_a_rollback_of_the_disks() {
 #[test]
 fn a_rollback_is_noticed_although_compaction_has_removed_the_last_saved_position() {
     let (cluster, set) = rolled_back("default", &["undone", "too"]);
-    cluster.command(&format!("log set default {EAGER}")).unwrap();
+    cluster.command(&format!("log set default --yes {EAGER}")).unwrap();
     write(&cluster.client(), "abb");
     wait_until_left(&cluster.client(), &[0, 1, 3]);
     let refusal = messages(&command(&cluster, &["backup", "--to", &set]), 3);
@@ -54,7 +54,7 @@ fn a_rollback_is_noticed_although_compaction_has_removed_the_last_saved_position
 #[test]
 fn a_log_is_copied_afresh_if_compaction_has_removed_all_signs_of_a_rollback() {
     let (cluster, set) = rolled_back("default", &["undone", "too"]);
-    cluster.command(&format!("log set default {EAGER}")).unwrap();
+    cluster.command(&format!("log set default --yes {EAGER}")).unwrap();
     write(&cluster.client(), "aaa");
     wait_until_left(&cluster.client(), &[0, 3]);
     backup(&cluster, &set);
@@ -78,8 +78,8 @@ fn a_log_is_copied_afresh_if_a_rollback_has_undone_its_deletion_or_its_cleaning(
     copy_folder(&cluster.nodes[0].data, &snapshot);
     cluster.start_node(0);
 
-    cluster.command("log delete deleted").unwrap();
-    cluster.command(&format!("log set default {EAGER}")).unwrap();
+    cluster.command("log delete deleted --yes").unwrap();
+    cluster.command(&format!("log set default --yes {EAGER}")).unwrap();
     wait_until_left(&cluster.client(), &[2]);
     backup(&cluster, &set);
     cluster.kill_node(0);
@@ -116,7 +116,7 @@ fn tier_and_compact(cluster: &Cluster) -> String {
     cluster.client().append(&["tiered"]).unwrap();
     cluster.set_quick_tier(&tier).unwrap();
     cluster.wait_until_all_tiered("default");
-    cluster.command(&format!("log set default {EAGER}")).unwrap();
+    cluster.command(&format!("log set default --yes {EAGER}")).unwrap();
     let log = cluster.client();
     write(&log, "aaa");
     wait_for("the log is cleaned", || {
@@ -189,7 +189,7 @@ fn resume_changes_nothing_without_an_unfinished_restore() {
     let refusal = messages(&command(&target, &["restore", "--from", &set]), 3);
     assert!(!refusal.contains("--resume"), "{refusal}");
     for (change, code) in
-        [("status", 0), ("log set kept --retention-age 30d", 4), ("log delete deleted", 4)]
+        [("status", 0), ("log set kept --retention-age 30d", 4), ("log delete deleted --yes", 4)]
     {
         target.command(change).unwrap();
         let before = contents(&target);

@@ -182,7 +182,7 @@ fn replica_that_compacts_during_a_backup_keeps_its_state() {
 fn backup_that_runs_out_of_attempts_fails_and_writes_no_point() {
     let source = with_commands();
     let backup = backup_around(&source, &["--attempts", "1"], || {
-        messages(&command(&source, &["log", "delete", "commands"]), 0);
+        messages(&command(&source, &["log", "delete", "commands", "--yes"]), 0);
     });
     let said = messages(&backup, 3);
     assert!(said.contains("trimmed or deleted") && said.contains("\"commands\""), "{said}");

@@ -99,7 +99,7 @@ fn disaster(learners: &[usize]) -> Disaster {
             client.of_log(*log).append(&[record]).unwrap();
         }
     }
-    cluster.command("log set kept-4 --compact --compaction-lag-min 0").unwrap();
+    cluster.command("log set kept-4 --yes --compact --compaction-lag-min 0").unwrap();
     wait_for("the first record has been replaced", || {
         records(&cluster, HOLDER, logs[4]).filter(|records| records[0] == records[1])
     });

@@ -124,7 +124,8 @@ fn a_lagging_replica_is_taken_over_only_if_the_store_is_gone() {
     tiered.cluster.start_node(0);
     let refusal = take_over(&tiered, scratch_dir().path()).unwrap_err();
     assert!(refusal.contains("holds none of its objects"), "{refusal}");
-    take_over(&tiered, tiered.store.path()).unwrap();
+    let loss = take_over(&tiered, tiered.store.path()).unwrap_err();
+    assert!(loss.contains("lacked objects") || loss.contains("is missing"), "{loss}");
     tiered.add(1);
     restart(&mut tiered.cluster);
     assert_eq!(tiered.cluster.command("read --count 1").unwrap().trim(), "0");
@@ -162,7 +163,7 @@ fn disks_from_before_a_move_follow_it_instead_of_taking_the_old_store_over() {
     let targets = tiered.cluster.targets();
     let output = run(&Vec::from_iter(follow.split(' ').chain(["--target", targets.as_str()])));
     let said = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success() && said.contains("it is truncated"), "{said}");
+    assert!(output.status.code() == Some(4) && said.contains("it is truncated"), "{said}");
     fs::write(&records[0], intact).unwrap();
     tiered.store = copy;
     tiered.add(1);

@@ -21,7 +21,7 @@ fn update(key: u64) -> NewRecord {
 fn fill_and_clean(key_of: fn(u64) -> u64) {
     let Some(small) = OnSmallDisks::start(1, DISK_BYTES / 2) else { return };
     let (cluster, client) = (&small.cluster, small.cluster.default_client());
-    cluster.command("log set default --compact --compaction-lag-min 1h").unwrap();
+    cluster.command("log set default --yes --compact --compaction-lag-min 1h").unwrap();
     let other = client.create_log(&LogConfig::named("other")).unwrap();
     for number in 0..100 {
         client.of_log(other).append(&[NewRecord::new("kept")]).unwrap();
@@ -30,7 +30,7 @@ fn fill_and_clean(key_of: fn(u64) -> u64) {
     let appended = 100 + fill(cluster, |number| key_of(100 + number));
     assert!(appended > 100, "{appended}");
 
-    let set = || cluster.command("log set default --compaction-lag-min 0").ok();
+    let set = || cluster.command("log set default --yes --compaction-lag-min 0").ok();
     wait_for("the setting is taken on a full disk", set);
     heals(&small);
     assert_eq!(read_own(cluster, 0, other, 0).unwrap().iter().count(), 100);
@@ -57,7 +57,7 @@ fn disk_heals_although_its_oldest_segments_are_all_live() {
 fn writer_that_outruns_later_cleanings_does_not_fill_the_disk_for_good() {
     let Some(small) = OnSmallDisks::start(1, DISK_BYTES) else { return };
     let client = small.cluster.default_client();
-    small.cluster.command("log set default --compact --compaction-lag-min 0").unwrap();
+    small.cluster.command("log set default --yes --compact --compaction-lag-min 0").unwrap();
     let other = client.create_log(&LogConfig::named("other")).unwrap();
     // The first hundred keys are never replaced, so every cleaning copies five segments.
     for number in 0..600 {
@@ -71,7 +71,7 @@ fn writer_that_outruns_later_cleanings_does_not_fill_the_disk_for_good() {
 fn write_table(cluster: &Cluster, keys: u64) {
     let client = cluster.client();
     (0..keys).for_each(|key| _ = client.append(&[update(key)]).unwrap());
-    cluster.command("log set default --compact --compaction-lag-min 0").unwrap();
+    cluster.command("log set default --yes --compact --compaction-lag-min 0").unwrap();
     wait_for("the table is cleaned", || {
         cluster.command("log show default").ok().filter(|text| text.contains(" 0%"))
     });
@@ -82,13 +82,13 @@ fn leader_with_a_larger_disk_frees_those_of_its_followers() {
     let Some(small) = unequal::start([128, 128, 256], loggos) else { return };
     let (cluster, client) = (&small.cluster, small.cluster.default_client());
     write_table(cluster, 100);
-    cluster.command("log set default --compaction-lag-min 60s").unwrap();
+    cluster.command("log set default --yes --compaction-lag-min 60s").unwrap();
     wait_for("the followers are full", || {
         while !is_full(&cluster.nodes[0]) && client.append(&[update(0), update(1)]).is_ok() {}
         (client.append(&[update(0)]).is_err() && cluster.nodes[..2].iter().all(is_full))
             .then_some(())
     });
-    let set = || cluster.command("log set default --compaction-lag-min 0").ok();
+    let set = || cluster.command("log set default --yes --compaction-lag-min 0").ok();
     wait_for("the setting is taken on full disks", set);
     heals(&small);
     assert!(!cluster.nodes[2].log().contains("the disks are too full"));
@@ -104,12 +104,12 @@ fn cancel_cleaning(cleans_second_table: bool) {
     let second = client.of_log(client.create_log(&LogConfig::named("second")).unwrap());
     second.append(&[update(0)]).unwrap();
     // With a lag, some uncleaned records stay in front of the table's copy.
-    cluster.command("log set default --compact --compaction-lag-min 2s").unwrap();
+    cluster.command("log set default --yes --compact --compaction-lag-min 2s").unwrap();
     wait_for("the table is copied", || {
         client.append(&[NewRecord::new("small").with_key("small")]).unwrap();
         (copied_bytes() > 201 * 200_000).then_some(())
     });
-    cluster.command("log set default --compaction-lag-min 60s").unwrap();
+    cluster.command("log set default --yes --compaction-lag-min 60s").unwrap();
     cluster.command("log set second --compaction-lag-min 1h").unwrap();
     second.append(&[update(0)]).unwrap();
     wait_for("the disk is full", || {
@@ -164,7 +164,7 @@ fn fill_newcomer(keys: u64, disk_bytes: u64, other_bytes: usize) -> Option<OnSma
     wait_for("only a snapshot can start a new member", || {
         (client.status().ok()?.trimmed > 0).then_some(())
     });
-    cluster.command("log set default --compaction-lag-min 1h").unwrap();
+    cluster.command("log set default --yes --compaction-lag-min 1h").unwrap();
 
     // With two members, every append needs the newcomer's smaller disk.
     small.disks.push(LoopDisk::new(disk_bytes).unwrap());
@@ -178,7 +178,7 @@ fn fill_newcomer(keys: u64, disk_bytes: u64, other_bytes: usize) -> Option<OnSma
     cluster.command(&format!("member add 2={address}")).unwrap();
     fill(cluster, |_| 0);
 
-    let set = || cluster.command("log set default --compaction-lag-min 0").ok();
+    let set = || cluster.command("log set default --yes --compaction-lag-min 0").ok();
     wait_for("the setting is taken on a full disk", set);
     Some(small)
 }
@@ -212,7 +212,7 @@ fn disk_that_filled_while_compaction_was_off_heals() {
     let (cluster, client) = (&small.cluster, small.cluster.default_client());
     (0..120).for_each(|key| _ = client.append(&[update(key)]).unwrap());
     // With a lag, some uncleaned records stay in front of the table's copy.
-    cluster.command("log set default --compact --compaction-lag-min 1s").unwrap();
+    cluster.command("log set default --yes --compact --compaction-lag-min 1s").unwrap();
     wait_for("the table is copied", || {
         client.append(&[NewRecord::new("small").with_key("small")]).unwrap();
         (client.status().unwrap().compaction.written_bytes > 120 * 200_000).then_some(())
@@ -220,7 +220,7 @@ fn disk_that_filled_while_compaction_was_off_heals() {
     cluster.command("log set default --no-compact").unwrap();
     fill(cluster, |number| number % 10);
 
-    let set = || cluster.command("log set default --compact --compaction-lag-min 0").ok();
+    let set = || cluster.command("log set default --yes --compact --compaction-lag-min 0").ok();
     wait_for("the setting is taken on a full disk", set);
     heals(&small);
 }
@@ -230,9 +230,9 @@ fn status_reports_a_cleaning_that_has_no_room_and_a_trim_still_frees_the_disk() 
     // This disk is too small for any headroom.
     let Some(small) = OnSmallDisks::start(1, DISK_BYTES / 4) else { return };
     let cluster = &small.cluster;
-    cluster.command("log set default --compact --compaction-lag-min 1h").unwrap();
+    cluster.command("log set default --yes --compact --compaction-lag-min 1h").unwrap();
     fill(cluster, std::convert::identity);
-    let set = || cluster.command("log set default --compaction-lag-min 0").ok();
+    let set = || cluster.command("log set default --yes --compaction-lag-min 0").ok();
     wait_for("the setting is taken on a full disk", set);
     wait_for("the status names the cleaning", || {
         let status = cluster.command("status").ok();

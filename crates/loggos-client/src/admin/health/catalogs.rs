@@ -95,7 +95,8 @@ async fn check_log(client: &Client, log: &LogStatus) -> Result<Option<Danger>, C
 }
 
 async fn has_snapshot(client: &Client, log: &LogStatus) -> Result<bool, ClientError> {
-    let (client, mut next) = (client.of_log(LogId(log.log)), Position(log.first));
+    let (client, mut next) =
+        (client.of_log(LogId(log.log)).with_lost_records(), Position(log.first));
     loop {
         let batch = client.read(next, ReadOptions::default()).await?;
         let covers = |header: &[u8]| covered_by_snapshot(header) >= Some(log.first);

@@ -27,6 +27,11 @@ pub(crate) struct CompactionChange {
 }
 
 impl CompactionChange {
+    /// Whether a log is already compacted with all of these settings.
+    pub(super) fn is_met_by(self, present: Option<&Compaction>) -> bool {
+        present.is_some_and(|of| self.apply(present).is_ok_and(|new| new == of.settings))
+    }
+
     pub(super) fn apply(
         self,
         present: Option<&Compaction>,

@@ -97,7 +97,12 @@ impl Read {
             let (from, bytes_max) = (Position(self.offset), self.bytes_max as u32);
             let options = ReadOptions { level, bytes_max, ..Default::default() };
             let read = if expands {
-                client.try_read(from, options).await.map(StoredRead::from)
+                client
+                    .clone()
+                    .with_lost_records()
+                    .try_read(from, options)
+                    .await
+                    .map(StoredRead::from)
             } else {
                 client.try_read_stored(from, options).await
             };

@@ -58,7 +58,7 @@ pub(super) async fn run(client: Client, setup: ClientSetup, reports: Arc<Reports
         }
         let Ok(tail) = log.tail(ReadLevel::Local).await else { continue };
         if rng.below(60) == 0 {
-            _ = log.trim(Position(rng.below(tail.0 * 5 / 4 + 1)), None).await;
+            _ = log.trim_unchecked(Position(rng.below(tail.0 * 5 / 4 + 1)), None).await;
         }
         let count =
             1 + rng.below((setup.batch_bytes_max / RECORD_BYTES_MAX).clamp(1, RECORDS_MAX) as u64);

@@ -105,7 +105,7 @@ async fn manage_logs((host, mut rng): (Arc<Host>, Rng)) {
             (settings.lag_ms_max, settings.uncleaned_percent) = (Some(1000), rng.below(60) as u8);
             _ = log.client.set_compaction((rng.below(5) > 0).then_some(settings)).await;
         } else if rng.below(4) == 0 {
-            _ = log.client.trim(Position(rng.below(log.tail() * 5 / 4 + 1)), None).await;
+            _ = log.client.trim_unchecked(Position(rng.below(log.tail() * 5 / 4 + 1)), None).await;
         }
     }
 }

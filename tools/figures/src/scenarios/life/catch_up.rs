@@ -17,18 +17,18 @@ pub fn away(replicas: &mut Replicas, seconds: f64) -> Result<(), Error> {
     let knee = replicas.load(4.0 * replicas.scale, "")?.per_s;
     emit("before", json!({ "per_s": knee }));
     let half = format!("--rate {}", (knee / 2.0) as u64);
-    let trim_all = format!("trim --before {}", 1_u64 << 60);
+    let trim_all = "trim --all";
     for (what, flags) in [("back under full load", ""), ("back at half the knee", &half)] {
         let node = kill_follower(replicas)?;
         replicas.load(seconds, flags)?;
         come_back(replicas, what, node, flags, false)?;
-        replicas.cluster.ask(&trim_all)?;
+        replicas.cluster.ask(trim_all)?;
     }
 
     // Trimming what the follower has missed forces a snapshot.
     let node = kill_follower(replicas)?;
     replicas.fill(2.0 * replicas.scale, LARGE)?;
-    replicas.cluster.ask(&trim_all)?;
+    replicas.cluster.ask(trim_all)?;
     emit("kept", json!({ "bytes": replicas.fill(5.0 * replicas.scale, LARGE)?.bytes }));
     come_back(replicas, "snapshot at half the knee", node, &half, true)
 }

@@ -91,7 +91,7 @@ impl Replicas {
     /// Limits the default log to 1 GiB. Returns that limit in bytes.
     pub fn set_retention(&self) -> Result<u64, Error> {
         let bytes = self.scaled(1 << 30);
-        self.cluster.ask(&format!("log set default --retention-bytes {bytes}"))?;
+        self.cluster.ask(&format!("log set default --retention-bytes {bytes}B --yes"))?;
         Ok(bytes)
     }
 

@@ -55,7 +55,7 @@ pub fn soak(replicas: &Replicas, seconds: f64) -> Result<(), Error> {
     let retention_bytes = ((rate * RECORD_BYTES) as f64 * seconds / 20.0) as u64;
     for number in 0..SOAK_LOGS {
         let bytes = retention_bytes / SOAK_LOGS;
-        cluster.ask(&format!("log set bench-{number:04} --retention-bytes {bytes}"))?;
+        cluster.ask(&format!("log set bench-{number:04} --retention-bytes {bytes}B --yes"))?;
     }
     for _ in 0..SOAK_PERIODS {
         soak_period(replicas, seconds / f64::from(SOAK_PERIODS), rate)?;

@@ -1,25 +1,76 @@
-//! The file of `loggos kv export`: JSON lines with a header, the leases, the keys and a checksum.
+//! The file of `loggos kv export` and `etcdctl snapshot save`: JSON lines with a header, the
+//! leases, the keys and a checksum.
 //!
 //! The checksum covers the entries rather than their bytes, so that a change of line endings or a
 //! byte order mark does not invalidate the file.
 
+use std::collections::BTreeMap;
 use std::io::{BufRead, Read};
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use loggos_base::Checksum;
-use loggos_client::kv::{KeyValue, LeaseId, Revision};
+use bytes::Bytes;
+use loggos_client::kv::{
+    KeyRange, KeySpace, KeyValue, KvError, LeaseId, Range, Rejection, Revision,
+};
+use loggos_protocol::Checksum;
 use loggos_protocol::kv::LARGE_VALUE_BYTES_MAX;
 use serde::{Deserialize, Serialize};
 
+/// The TTL given to a key lease that expired during a copy, so that watchers see its keys deleted.
+pub const ENDED_LEASE_TTL_S: u64 = 1;
+/// A snapshot is padded to a multiple of this size, and ends with a hash that `etcdctl` expects.
+pub(super) const SNAPSHOT_BLOCK_BYTES: usize = 512;
 const FORMAT: u32 = 1;
 const LINE_BYTES_MAX: u64 = 2 * LARGE_VALUE_BYTES_MAX as u64;
 const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
 
+/// The keys of one revision and their leases, a page at a time.
+pub struct Source {
+    space: KeySpace,
+    /// The revision at which all pages are read.
+    pub revision: Revision,
+    /// The time to live of each lease, in seconds.
+    pub leases: BTreeMap<LeaseId, u64>,
+    next: Option<Bytes>,
+    /// The number of keys in the pages so far.
+    pub keys_read: usize,
+}
+
+impl Source {
+    /// Reads the leases, and fixes the revision.
+    pub async fn open(space: &KeySpace) -> Result<Source, KvError> {
+        let (listed, mut leases) = (space.leases().await?, BTreeMap::new());
+        for id in listed.value {
+            let ttl_s = match space.lease(id, false).await {
+                Err(KvError::Rejected(Rejection::LeaseNotFound)) => ENDED_LEASE_TTL_S,
+                found => found?.value.ttl_s,
+            };
+            leases.insert(id, ttl_s);
+        }
+        Ok(Source { leases, ..Source::without_leases(space, listed.header.revision) })
+    }
+
+    pub(super) fn without_leases(space: &KeySpace, revision: Revision) -> Source {
+        let (space, leases) = (space.clone(), BTreeMap::new());
+        Source { space, revision, leases, next: Some(Bytes::new()), keys_read: 0 }
+    }
+
+    /// The next keys, or `None` after the last page.
+    pub async fn next_page(&mut self) -> Result<Option<Vec<KeyValue>>, KvError> {
+        let Some(start) = self.next.take() else { return Ok(None) };
+        let range = Range { revision: self.revision, ..Range::new(KeyRange::starting_at(start)) };
+        let (found, next) = self.space.page(range).await?.value;
+        (self.next, self.keys_read) = (next, self.keys_read + found.kvs.len());
+        Ok(Some(found.kvs))
+    }
+}
+
 /// A lease or key in an export.
-pub(super) enum Entry {
+pub enum Entry {
     /// A lease and its time to live in seconds.
     Lease(LeaseId, u64),
+    /// A key with its revisions.
     Key(KeyValue),
 }
 
@@ -30,6 +81,8 @@ enum Line {
     LoggosKeys {
         format: u32,
         revision: u64,
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        snapshot: bool,
     },
     Lease {
         id: String,
@@ -74,7 +127,7 @@ impl Line {
 
 /// Produces the lines of a file, in order.
 #[derive(Default)]
-pub(super) struct Encoder {
+pub struct Encoder {
     checksum: u32,
 }
 
@@ -87,11 +140,18 @@ impl Encoder {
         text
     }
 
-    pub(super) fn header(&mut self, revision: Revision) -> Vec<u8> {
-        self.line(&Line::LoggosKeys { format: FORMAT, revision: revision.0 })
+    /// The lines before the first key: the header and the leases.
+    pub fn begin(&mut self, source: &Source, is_snapshot: bool) -> Vec<u8> {
+        let (revision, snapshot) = (source.revision.0, is_snapshot);
+        let mut text = self.line(&Line::LoggosKeys { format: FORMAT, revision, snapshot });
+        for (id, ttl_s) in &source.leases {
+            text.extend(self.entry(Entry::Lease(*id, *ttl_s)));
+        }
+        text
     }
 
-    pub(super) fn entry(&mut self, entry: Entry) -> Vec<u8> {
+    /// The line of a lease or a key.
+    pub fn entry(&mut self, entry: Entry) -> Vec<u8> {
         self.line(&match entry {
             Entry::Lease(id, ttl_s) => Line::Lease { id: format!("{:x}", id.0), ttl_s },
             Entry::Key(kv) => Line::Key {
@@ -105,33 +165,48 @@ impl Encoder {
         })
     }
 
-    pub(super) fn end(mut self) -> Vec<u8> {
+    /// The last line, which has the checksum.
+    pub fn end(&mut self) -> Vec<u8> {
         self.line(&Line::End { checksum: self.checksum })
     }
 }
 
 /// Reads a line, or as much of it as a valid line can have.
-pub(super) fn read_line(input: &mut dyn BufRead) -> Result<Vec<u8>, String> {
+pub fn read_line(input: &mut dyn BufRead) -> Result<Vec<u8>, String> {
     let mut text = Vec::new();
     input.take(LINE_BYTES_MAX).read_until(b'\n', &mut text).map_err(|error| error.to_string())?;
     Ok(text)
 }
 
+/// Checks that only padding and a hash follow. The checksum has already covered the entries.
+fn skip_snapshot_end(input: &mut dyn BufRead) -> Result<(), String> {
+    let mut rest = Vec::new();
+    let read = input.take(4 * SNAPSHOT_BLOCK_BYTES as u64).read_to_end(&mut rest);
+    read.map_err(|error| error.to_string())?;
+    match rest.split_last_chunk::<{ ring::digest::SHA256_OUTPUT_LEN }>() {
+        Some((padding, _)) if padding.trim_ascii().is_empty() => Ok(()),
+        _ => Err("the end of the snapshot is damaged".to_owned()),
+    }
+}
+
 /// Reads a file one line at a time.
-pub(super) struct Decoder {
+pub struct Decoder {
+    /// The revision of the key space when the file was written.
     pub revision: Revision,
+    /// Whether `etcdctl snapshot save` wrote the file.
+    pub is_snapshot: bool,
     sum: Encoder,
     lines: u64,
 }
 
 impl Decoder {
     /// Returns `None` if this is not the first line of an export.
-    pub(super) fn begin(first_line: &[u8]) -> Result<Option<Decoder>, String> {
+    pub fn begin(first_line: &[u8]) -> Result<Option<Decoder>, String> {
         match Line::decode(first_line) {
-            Some(Line::LoggosKeys { format: FORMAT, revision }) => {
+            Some(header @ Line::LoggosKeys { format: FORMAT, revision, snapshot }) => {
                 let (revision, mut sum) = (Revision(revision), Encoder::default());
-                sum.header(revision);
-                Ok(Some(Decoder { revision, sum, lines: 1 }))
+                sum.line(&header);
+                Ok(Some(Decoder { revision, is_snapshot: snapshot, sum, lines: 1 }))
             }
             Some(Line::LoggosKeys { .. }) => Err("a newer version wrote this export".to_owned()),
             _ => Ok(None),
@@ -139,7 +214,7 @@ impl Decoder {
     }
 
     /// Returns the next entry, or `None` once the whole file has been verified.
-    pub(super) fn next(&mut self, input: &mut dyn BufRead) -> Result<Option<Entry>, String> {
+    pub fn next_entry(&mut self, input: &mut dyn BufRead) -> Result<Option<Entry>, String> {
         let text = self.next_text(input)?.ok_or("the export is cut off")?;
         let number = self.lines;
         let damaged = || format!("line {number} is damaged or cut off");
@@ -147,6 +222,7 @@ impl Decoder {
             Line::End { checksum } if checksum != self.sum.checksum => {
                 Err("the checksum is wrong: the export was changed".to_owned())
             }
+            Line::End { .. } if self.is_snapshot => skip_snapshot_end(input).map(|()| None),
             Line::End { .. } if self.next_text(input)?.is_some() => {
                 Err(format!("line {} follows the end of the export", self.lines))
             }
