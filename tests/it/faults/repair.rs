@@ -128,6 +128,30 @@ fn record_that_nobody_has_is_abandoned() {
 }
 
 #[test]
+fn an_abandoned_record_is_not_served_from_a_cache() {
+    let size = SEGMENT_BYTES.to_string();
+    let mut cluster = Cluster::start_with(2, &["--segment-bytes", &size], &[]);
+    append(&cluster, 0..20);
+    cluster.wait_until_equal();
+    (0..2).for_each(|index| cluster.restart_from_a_checkpoint(index));
+    let leader = cluster.wait_for_leader();
+    check_records(&cluster, 1 - leader, 5..6);
+    cluster.nodes.iter().for_each(|node| flip_record(&node.data, 5));
+    // The leader finds the damage, and the other member finds it when it is asked for a repair.
+    let command = wait_for("the record is reported as lost", || {
+        _ = read_own(&cluster, leader, LogId(0), 5);
+        let status = cluster.command("status").unwrap_or_else(|why| why);
+        Some(status.split_once("with: loggos ")?.1.lines().next()?.to_owned())
+    });
+    cluster.command(&command).unwrap();
+    cluster.wait_until_equal();
+    for index in 0..2 {
+        let read = read_own(&cluster, index, LogId(0), 5).unwrap();
+        assert!(read.iter().next().unwrap().is_lost(), "node {}", index + 1);
+    }
+}
+
+#[test]
 fn a_repaired_member_keeps_running_when_it_is_left_alone() {
     let mut cluster = Cluster::start_with(2, &["--segment-bytes", &SEGMENT_BYTES.to_string()], &[]);
     append(&cluster, 0..15);

@@ -211,7 +211,12 @@ impl ReadService {
                 return true;
             }
             let (layout, batch) = match self.cache.find(at.io.now(), read.log, next) {
-                Some(cached) if cached.slot >= floor => (&cached.layout, &cached.batch),
+                // An older copy may have been replaced by the placeholder of a lost record.
+                Some(cached)
+                    if cached.slot >= at.node.machine().logs().oldest_copy(read.log, next) =>
+                {
+                    (&cached.layout, &cached.batch)
+                }
                 _ if floor == Slot::NONE => break,
                 _ => match at.node.cache().copy_of(read.log, next, floor) {
                     Some(copy) => (&copy.layout, &copy.batch),

@@ -30,6 +30,13 @@ impl Logs {
         run.map_or(if is_erased { Slot::MAX } else { Slot::NONE }, |run| run.slot)
     }
 
+    /// A slot below which every copy of this record has been replaced by a newer one, or by the
+    /// tier's.
+    pub fn oldest_copy(&self, log: LogId, position: Position) -> Slot {
+        let run = self.runs(log).find(|run| (run.first..run.end).contains(&position));
+        run.map_or(Slot::MAX, |run| run.slot)
+    }
+
     /// The position from which the copies in `slot` are like the newest ones. Below it, they may
     /// hold records that a later sweep has cleaned or erased.
     pub fn unswept_from(&self, log: LogId, slot: Slot) -> Position {

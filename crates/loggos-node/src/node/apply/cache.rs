@@ -7,7 +7,8 @@
 use std::collections::VecDeque;
 use std::rc::Rc;
 
-use loggos_base::{Ballot, Batch, LogId, Position, PositionIndex, Slot, SlotLayout};
+use loggos_base::records::LOST_HEADER;
+use loggos_base::{Ballot, Batch, LogId, Position, PositionIndex, Slot, SlotLayout, Span};
 
 /// The estimated bytes of bookkeeping for each span, which is one log's records in one slot.
 const SPAN_COST: usize = 48;
@@ -78,6 +79,9 @@ impl SlotCache {
         if let Some(last) = self.slots.back() {
             assert_eq!(applied.slot, last.slot.next(), "slots are applied without a gap");
         }
+        if applied.layout.is_relocated() {
+            self.evict_abandoned(&applied);
+        }
         let added = cost(&applied);
         self.bytes += added;
         if self.missed_bytes > 0 {
@@ -94,9 +98,31 @@ impl SlotCache {
     #[inline(always)]
     fn evict(&mut self) {
         while self.bytes > self.bytes_max + self.extra_bytes && self.slots.len() > 1 {
-            let oldest = self.slots.pop_front().expect("not empty");
-            self.bytes -= cost(&oldest);
-            self.positions.forget_through(oldest.slot);
+            self.evict_oldest();
+        }
+    }
+
+    #[inline(always)]
+    fn evict_oldest(&mut self) {
+        let oldest = self.slots.pop_front().expect("not empty");
+        self.bytes -= cost(&oldest);
+        self.positions.forget_through(oldest.slot);
+    }
+
+    /// If a slot of copies has placeholders of lost records, evicts the slots with the originals,
+    /// and all older ones. Otherwise this replica alone would go on serving them.
+    #[cold]
+    fn evict_abandoned(&mut self, copies: &AppliedSlot) {
+        let original = |span: &Span| self.positions.at(span.log, Position(span.end().0 - 1));
+        let last = copies.layout.spans.iter().filter_map(original).max();
+        let is_cached =
+            |cache: &SlotCache| cache.slots.front().is_some_and(|of| Some(of.slot) <= last);
+        // A record that merely contains the header's name costs only some cached slots.
+        let mut names = copies.batch.value().windows(LOST_HEADER.len());
+        if is_cached(self) && names.any(|name| name == LOST_HEADER.as_bytes()) {
+            while is_cached(self) {
+                self.evict_oldest();
+            }
         }
     }
 
@@ -150,7 +176,7 @@ fn cost(applied: &AppliedSlot) -> usize {
 
 #[cfg(test)]
 mod tests {
-    use loggos_base::{BlockPool, NodeId, Span};
+    use loggos_base::{BlockPool, NodeId};
 
     use super::*;
 
@@ -177,6 +203,21 @@ mod tests {
         assert_eq!(cache.slot(Slot(4)).map(|a| a.slot), None);
         assert_eq!(cache.slot(Slot(9)).map(|a| a.slot), Some(Slot(9)));
         assert_eq!(cache.slot(Slot(10)).map(|a| a.slot), None);
+    }
+
+    #[test]
+    fn originals_are_evicted_only_by_placeholders() {
+        let mut cache = SlotCache::new(1 << 20);
+        (1..=3).for_each(|slot| cache.push(applied(slot, slot * 10, 10, Batch::noop())));
+        let is_cached =
+            |cache: &SlotCache, at| cache.starting_at(LogId(0), Position(at)).count() > 0;
+        for (slot, value, has_original) in [(4, "intact", true), (5, LOST_HEADER, false)] {
+            let layout = SlotLayout::simple(Position(25), 1);
+            let layout = Rc::new(SlotLayout { timestamp_ms: SlotLayout::RELOCATED, ..layout });
+            let batch = Batch::copy_of(&BlockPool::new(0), value.as_bytes());
+            cache.push(AppliedSlot { layout, ..applied(slot, 0, 0, batch) });
+            assert_eq!((is_cached(&cache, 25), is_cached(&cache, 30)), (has_original, true));
+        }
     }
 
     #[test]
