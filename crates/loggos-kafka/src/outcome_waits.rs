@@ -15,8 +15,8 @@ use loggos_protocol::transaction::{OpenTransaction, Stage, TransactionReply, Tra
 use rustc_hash::FxHashMap;
 use tokio::time::{Instant, sleep, timeout_at};
 
-/// How long a request waits in all. That covers an election and a repeated delivery. After that, a
-/// group that is unavailable must not keep clients from learning the stable position.
+/// How long a request waits in all. That covers an election and a repeated delivery. After that it
+/// fails, and the client asks again.
 pub(crate) const WAIT_MAX: Duration = Duration::from_secs(5);
 const POLL_INTERVAL_MIN: Duration = Duration::from_millis(2);
 const POLL_INTERVAL_MAX: Duration = Duration::from_millis(200);
@@ -44,8 +44,8 @@ struct Holder {
 pub(crate) struct OutcomeWaits(Arc<Mutex<FxHashMap<Awaited, Instant>>>);
 
 impl OutcomeWaits {
-    /// Returns the stable position of the client's log. Below `tail`, it first waits until
-    /// `deadline` for the outcomes that are decided but have yet to arrive.
+    /// Returns the stable position of the client's log. Below `tail`, it first waits for the
+    /// outcomes that are decided but have yet to arrive. Fails if any may be missing at `deadline`.
     pub(crate) async fn find_stable(
         &self,
         log: &Client,
@@ -54,18 +54,18 @@ impl OutcomeWaits {
     ) -> Result<Position, ClientError> {
         let mut stable = log.stable_position(ReadLevel::ReadIndex).await?;
         let mut previous = None;
+        let late = || ClientError::Unavailable { why: "a transaction's outcome is late".into() };
         while stable < tail {
-            let Ok(Ok(holder)) = timeout_at(deadline, find_holder(log, stable)).await else {
-                break;
-            };
-            if let Some(holder) = holder
-                && (previous == Some(holder) || self.settle(log, holder, deadline).await.is_none())
-            {
-                break;
+            let holder = timeout_at(deadline, find_holder(log, stable)).await;
+            let holder = holder.map_err(|_| late())??;
+            match holder {
+                Some(_) if previous == holder => break,
+                Some(holder) => self.settle(log, holder, deadline).await.ok_or_else(late)?,
+                None => {}
             }
             // Even if the producer's transaction was open, it may be a later one than the holder.
             let again = timeout_at(deadline, log.stable_position(ReadLevel::ReadIndex));
-            let Ok(Ok(newer)) = again.await else { break };
+            let newer = again.await.map_err(|_| late())??;
             // After a trim, several transactions can hold up the log at its first position.
             let may_have_successor = holder.is_some_and(|holder| holder.first < stable);
             if newer == stable && !may_have_successor {

@@ -259,6 +259,10 @@ fn committed_consumers_get_only_committed_records() {
 
 /// The end of a partition for `read_committed`, according to ListOffsets.
 fn committed_end(kafka: &mut Kafka, index: i32) -> i64 {
+    try_committed_end(kafka, index).unwrap()
+}
+
+fn try_committed_end(kafka: &mut Kafka, index: i32) -> Result<i64, i16> {
     let mut response = first_partition(ask(kafka, 2, 6, |out| {
         out.i32(-1);
         out.i8(1);
@@ -267,8 +271,7 @@ fn committed_end(kafka: &mut Kafka, index: i32) -> i64 {
             out.i64(-1);
         });
     }));
-    checked(&mut response).unwrap();
-    response.i64().and(response.i64()).unwrap()
+    checked(&mut response).map(|()| response.i64().and(response.i64()).unwrap())
 }
 
 #[test]
@@ -358,14 +361,17 @@ fn a_partition_stays_readable_without_the_homes_of_its_name_and_its_transaction(
 
     (3..5).for_each(|index| cluster.kill_node(index));
     assert_eq!(fetch(kafka, INDEX, false).1, [0]);
-    // Only the first request waits for the transaction's home. If all did, they would take 100 s.
+    // The transaction may have committed, so the end is unknown. Only the first request waits for
+    // its home. If all did, they would take 100 s.
     let began_at = Instant::now();
-    (0..20).for_each(|_| assert_eq!(committed_end(kafka, INDEX), 0));
+    (0..20).for_each(|_| {
+        assert_eq!(try_committed_end(kafka, INDEX), Err(Code::NotLeaderOrFollower.into()))
+    });
     assert!(began_at.elapsed() < Duration::from_secs(50));
 
     (3..5).for_each(|index| cluster.start_node(index));
     producer.end(true).unwrap();
-    wait_for("the commit arrives", || (committed_end(kafka, INDEX) == 1).then_some(()));
+    wait_for("the commit arrives", || (try_committed_end(kafka, INDEX) == Ok(1)).then_some(()));
 }
 
 #[test]
