@@ -249,18 +249,10 @@ impl Consumers {
         let (mut has_changed, mut room_bytes) = (false, step.rebalance_room_bytes);
         if config != consumer.config {
             let profile = config.profile(group.members.by_id[id].profile.clone());
-            match self.check_room(group, Some(id), &config, &profile, step) {
-                Ok(left) => (has_changed, room_bytes) = (true, left),
-                Err(code) if config.subscription != consumer.config.subscription => {
-                    return Err(code);
-                }
-                // An error would end a consumer that has done nothing new.
-                Err(_) => {
-                    tracing::warn!(group = step.group, "no room for a consumer's new topics");
-                    known(&mut self.by_id, id).resolved_in = resolved_in;
-                    return Ok(());
-                }
-            }
+            // This may end a consumer that has done nothing new. Otherwise it would silently miss
+            // the records of new partitions.
+            room_bytes = self.check_room(group, Some(id), &config, &profile, step)?;
+            has_changed = true;
             put_profile(group, profile, step);
             known(&mut self.by_id, id).config = config;
         }

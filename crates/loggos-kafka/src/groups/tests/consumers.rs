@@ -300,6 +300,13 @@ fn a_member_that_returns_without_its_settings_is_told_to_join_afresh() {
 }
 
 #[test]
+fn a_member_learns_that_its_new_partitions_do_not_fit() {
+    let (group, first, _) = &mut pair(None);
+    first.partitions = 1000;
+    assert_eq!(first.send(group, true), Err(Code::GroupMaxSizeReached));
+}
+
+#[test]
 fn an_invalid_join_changes_nothing() {
     let group = &mut Fixture::load(&[]);
     assert_eq!(Client::new("coordinator", None).send(group, true), Err(Code::InvalidRequest));
