@@ -60,6 +60,7 @@ pub enum Code {
     GroupIdNotFound = 69,
     FetchSessionIdNotFound = 70,
     InvalidFetchSessionEpoch = 71,
+    FencedLeaderEpoch = 74,
     UnsupportedCompressionType = 76,
     MemberIdRequired = 79,
     PreferredLeaderNotAvailable = 80,

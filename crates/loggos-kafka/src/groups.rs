@@ -9,6 +9,7 @@ mod consumer_messages;
 mod consumers;
 mod coordinator;
 mod driver;
+mod expiry;
 mod group;
 mod members;
 mod membership;

@@ -39,7 +39,7 @@ pub(crate) struct Claim {
 }
 
 impl Claim {
-    fn of_fence(fence: u64) -> Option<Claim> {
+    pub(crate) fn of_fence(fence: u64) -> Option<Claim> {
         (fence > 0).then_some(Claim { epoch: (fence >> 32) as i32, broker: fence as i32 })
     }
 

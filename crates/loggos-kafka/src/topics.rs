@@ -4,6 +4,7 @@
 //! with it and their ids are never reused. A topic is reported missing only after a linearizable
 //! read.
 
+mod arrival;
 mod names;
 mod reconciler;
 #[cfg(test)]
@@ -11,11 +12,12 @@ mod tests;
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
 
 use futures_util::future::try_join_all;
 use loggos_client::{Client, ClientError, LogId};
 use loggos_gateway_common::kafka::table::{Row, Rows, Table, random};
-use loggos_gateway_common::kafka::topics::{CATALOG_LOG, live_topics, read_logs};
+use loggos_gateway_common::kafka::topics::{CATALOG_LOG, Divergence, live_topics, read_logs};
 pub(crate) use loggos_gateway_common::kafka::topics::{
     Phase, Topic, has_shared_prefix, log_name, log_prefix, read_all, read_partitions,
 };
@@ -23,7 +25,9 @@ use loggos_protocol::internal_logs::KAFKA_BROKER_SETTINGS;
 use loggos_protocol::kafka::fields::Codec;
 use loggos_protocol::tier::LocalRetention;
 use tokio::sync::{Notify, OnceCell};
+use tokio::time::sleep;
 
+pub(crate) use self::arrival::note_arrivals;
 pub(crate) use self::names::check_name;
 use self::reconciler::Reconciler;
 use crate::epoch_clock::epoch_min;
@@ -32,9 +36,11 @@ use crate::settings::{self, Settings};
 
 /// The most topics that one request works on at a time.
 pub(crate) const TOPICS_AT_ONCE: usize = 16;
+const RECOVERY_RETRY_PAUSE: Duration = Duration::from_millis(250);
 
 /// Builds the catalog entry for a new topic, with a random id and no logs yet.
 pub(crate) fn new_topic(name: &str, partitions: i32) -> Topic {
+    let epoch = epoch_min();
     Topic {
         name: name.to_owned(),
         id: u128::from_le_bytes(random()),
@@ -49,7 +55,8 @@ pub(crate) fn new_topic(name: &str, partitions: i32) -> Topic {
         assignments: BTreeMap::new(),
         phase: Phase::Changing,
         cluster: None,
-        base_epoch: Some(epoch_min()),
+        base_epoch: Some(epoch),
+        divergences: vec![Divergence::creation(epoch)],
     }
 }
 
@@ -119,10 +126,21 @@ impl Topics {
         let topics = Arc::new(Topics::new(client));
         let own = topics.clone();
         tokio::spawn(async move {
-            own.first_use.notified().await;
+            tokio::select! {
+                () = own.first_use.notified() => {}
+                () = own.note_recovery() => own.first_use.notified().await,
+            }
             tokio::join!(own.catalog.keep_following(), own.reconciler().keep_sweeping());
         });
         topics
+    }
+
+    /// Records where a recovery has left the partitions. This cannot wait for the first Kafka
+    /// client, because other clients may append to the logs by then.
+    async fn note_recovery(&self) {
+        while note_arrivals(&self.client, &self.catalog).await.is_err() {
+            sleep(RECOVERY_RETRY_PAUSE).await;
+        }
     }
 
     fn reconciler(&self) -> Reconciler<'_> {

@@ -7,6 +7,7 @@ mod brokers;
 pub(crate) mod client;
 mod compaction;
 mod consumer_protocol;
+mod divergence;
 mod fetch_sessions;
 mod follower_fetch;
 mod groups;

@@ -1,5 +1,6 @@
 //! Reads the catalog of topics, and finds the logs behind their partitions.
 
+mod divergence;
 mod topic;
 
 use std::collections::BTreeMap;
@@ -9,6 +10,7 @@ use loggos_client::{Client, ClientError, ErrorCode, LogStatus, ReadLevel};
 use loggos_protocol::LOG_NAME_BYTES_MAX;
 use ring::digest::{SHA256, digest};
 
+pub use self::divergence::Divergence;
 pub use self::topic::{Phase, Topic};
 use super::table::{Rows, Table};
 

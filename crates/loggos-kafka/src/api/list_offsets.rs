@@ -18,7 +18,7 @@ use crate::wire::{Decoded, Reader, Writer};
 use search::{Found, Search};
 
 pub(super) const LATEST: i64 = -1;
-const EARLIEST: i64 = -2;
+pub(super) const EARLIEST: i64 = -2;
 const HIGHEST_TIMESTAMP: i64 = -3;
 const EARLIEST_LOCAL: i64 = -4;
 const LATEST_TIERED: i64 = -5;
@@ -56,6 +56,7 @@ impl Call for ListOffsets {
         out.since(2, Writer::throttle_time);
         out.structs(self.topics, |out, (name, partitions)| {
             out.string(&name);
+            let epoch = caller.app.topics.cached(&name).map(|topic| topic.record_epoch());
             out.structs(partitions.into_iter().zip(&mut results), |out, ((index, _), result)| {
                 let found = result.unwrap_or(None);
                 out.i32(index);
@@ -65,7 +66,7 @@ impl Call for ListOffsets {
                 }
                 out.i64(found.map_or(-1, |found| found.timestamp_ms));
                 out.i64(found.map_or(-1, |found| found.offset as i64));
-                out.since(4, |out| out.i32(-1)); // Records have no leader epoch.
+                out.since(4, |out| out.i32(found.and(epoch).unwrap_or(-1)));
             });
         });
     }

@@ -31,9 +31,11 @@ impl ReplicaSet {
         // Some clients keep the first leader that they see for an epoch, even "no leader". So an
         // epoch is reported only together with the broker that holds it.
         let claim = caller.app.brokers.claim_of(group).filter(|of| Some(of.broker) == view.leader);
+        // Without an epoch, a consumer from before a restore would not check its position.
+        let awaits_epoch = claim.is_none() && view.has_epochs && topic.leader_epoch_min() > 0;
         Some(ReplicaSet {
             index,
-            leader: view.leader,
+            leader: view.leader.filter(|_| !awaits_epoch),
             epoch: claim.map_or(-1, |claim| topic.leader_epoch(claim.epoch)),
             offline: replicas.iter().copied().filter(|id| view.down.contains(id)).collect(),
             replicas,

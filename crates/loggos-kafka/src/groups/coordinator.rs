@@ -12,6 +12,7 @@ use std::time::Duration;
 use loggos_gateway_common::kafka::groups::{Change, Record, Stored};
 use loggos_protocol::transaction::Outcomes;
 
+use super::expiry::Starts;
 use super::group::Group;
 use super::messages::{Handle, Reply, Request};
 use super::settings::Settings;
@@ -26,6 +27,7 @@ pub(crate) const NAME_BYTES_MAX: usize = 1024;
 #[derive(Debug)]
 pub(super) struct Coordinator {
     settings: Settings,
+    cluster: Option<u128>,
     groups: BTreeMap<String, Group>,
     /// The consumer groups that have a timeout running.
     active: BTreeSet<String>,
@@ -42,12 +44,13 @@ impl Coordinator {
     /// Creates a coordinator from the stored state. Member ids count up from `nonce`, which must be
     /// far from any other coordinator's.
     pub(super) fn new(stored: Stored, settings: Settings, nonce: u128) -> Coordinator {
-        let Stored { groups, time: now } = stored;
+        let Stored { groups, time: now, cluster } = stored;
         let groups = groups.into_iter().filter(|(_, group)| group.exists());
         let groups =
             BTreeMap::from_iter(groups.map(|(name, group)| (name, Group::resume(group, now))));
         Coordinator {
             settings,
+            cluster,
             active: groups.keys().cloned().collect(),
             undecided: groups
                 .iter()
@@ -128,8 +131,19 @@ impl Coordinator {
             self.swept_at = self.now;
             self.effects.records.push(Record::clock(self.now));
             for name in Vec::from_iter(self.groups.keys().cloned()) {
-                self.step(&name, Group::expire);
+                self.step(&name, |group, step| {
+                    group.expire(&Starts::default(), step);
+                    let idle = group.idle_offsets(step);
+                    step.effects.idle_topics.extend(idle.into_keys());
+                });
             }
+        }
+    }
+
+    /// Deletes the idle offsets whose records are gone.
+    pub(super) fn expire(&mut self, starts: &Starts) {
+        for name in Vec::from_iter(self.groups.keys().cloned()) {
+            self.step(&name, |group, step| group.expire(starts, step));
         }
     }
 
@@ -165,6 +179,7 @@ impl Coordinator {
     /// Returns records that recreate the shard's whole state when replayed.
     pub(super) fn snapshot(&self) -> Vec<Record> {
         let mut records = vec![Record::clock(self.now)];
+        records.extend(self.cluster.map(|id| Record::cluster(self.now, id)));
         for (name, Group { membership, offsets, .. }) in &self.groups {
             for (time, change) in membership.snapshot().chain(offsets.snapshot()) {
                 records.push(Record { time, group: name.clone(), change });

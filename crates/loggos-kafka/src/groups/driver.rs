@@ -15,9 +15,11 @@ use loggos_gateway_common::kafka::groups::Stored;
 use loggos_gateway_common::metrics::METRICS;
 use loggos_gateway_common::restore_marker::require_no_restore;
 use tokio::sync::{mpsc, oneshot};
+use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::coordinator::Coordinator;
+use super::expiry::Starts;
 use super::messages::{Handle, Reply, Request};
 use super::settings::Settings;
 use super::step::{Effects, Proposal};
@@ -162,7 +164,13 @@ impl Driver {
         let mut coordinator = Coordinator::new(stored, self.settings.clone(), self.nonce);
         let (mut callers, mut handle, mut ticked_at) = (BTreeMap::new(), Handle(0), Instant::now());
         let state_bytes = METRICS.shard_bytes.get_or_create(&self.labels()).clone();
+        // The lookup runs beside the loop, because it may wait for other Paxos groups.
+        let mut lookup = JoinSet::new();
         while (self.is_owner)() != Some(false) && !self.jobs.is_closed() {
+            // The next sweep repeats a lookup that has failed.
+            if let Some(Ok(Ok(starts))) = lookup.try_join_next() {
+                coordinator.expire(&starts);
+            }
             // A fetch must see every transaction that had ended when it arrived.
             if let Some(undecided) = coordinator.undecided()
                 && (ticked_at.elapsed() >= TICK || batch.iter().any(Job::reads_offsets))
@@ -189,7 +197,11 @@ impl Driver {
             }
             state_bytes.set(coordinator.bytes() as i64);
 
-            let Effects { records, mut replies, proposals } = coordinator.take_effects();
+            let Effects { records, mut replies, proposals, idle_topics } =
+                coordinator.take_effects();
+            if !idle_topics.is_empty() && lookup.is_empty() {
+                lookup.spawn(Starts::read(self.client.clone(), idle_topics));
+            }
             if !records.is_empty() {
                 store.append(&records).await?;
             } else if !replies.is_empty() {

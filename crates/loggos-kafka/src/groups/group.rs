@@ -5,6 +5,7 @@ use std::time::Duration;
 use loggos_gateway_common::kafka::groups::{Change, Offsets, StoredGroup};
 
 use super::consumers::{Consumers, uses_consumer_protocol};
+use super::expiry::Starts;
 use super::membership::{MEMBERS_MAX, Membership};
 use super::messages::{Claim, Handle, OffsetsByTopic, Partitions, Reply, Request, State};
 use super::offsets;
@@ -164,20 +165,24 @@ impl Group {
         step.write(Change::GroupRemoved);
     }
 
-    /// Deletes expired offsets. Also deletes the consumer group if it has no offsets left and has
-    /// had no members for [`LINGER`].
-    pub(super) fn expire(&mut self, step: &mut Step) {
+    /// The partitions whose offsets have not been used for the retention time.
+    pub(super) fn idle_offsets(&self, step: &Step) -> Partitions {
         let unchanged_for = step.now.saturating_sub(self.membership.changed_at);
         let is_settled = match self.membership.header.state {
             State::Empty => unchanged_for >= step.settings.retention,
             state => state == State::Stable,
         };
-        if is_settled
-            && self.offsets.pending.span().is_none()
-            && let Some(subscribed) = self.membership.subscribed_topics()
-        {
-            offsets::expire(&mut self.offsets, &subscribed, step);
-        }
+        let may_be_idle = is_settled && self.offsets.pending.span().is_none();
+        let subscribed = may_be_idle.then(|| self.membership.subscribed_topics()).flatten();
+        subscribed.map(|topics| offsets::idle(&self.offsets, &topics, step)).unwrap_or_default()
+    }
+
+    /// Deletes the idle offsets that `starts` have passed. Also deletes the consumer group if it
+    /// has no offsets left and has had no members for [`LINGER`].
+    pub(super) fn expire(&mut self, starts: &Starts, step: &mut Step) {
+        let idle = self.idle_offsets(step);
+        offsets::expire(&mut self.offsets, idle, starts, step);
+        let unchanged_for = step.now.saturating_sub(self.membership.changed_at);
         if self.offsets.is_empty() && !self.membership.is_active() && unchanged_for >= LINGER {
             self.delete(step);
         }

@@ -7,6 +7,7 @@ use loggos_gateway_common::kafka::groups::{
 };
 use loggos_protocol::transaction::Transactor;
 
+use super::expiry::Starts;
 use super::messages::{Handle, OffsetsByTopic, Partitions, Reply};
 use super::step::{Proposal, Step};
 use crate::error::Code;
@@ -71,10 +72,19 @@ pub(super) fn delete(committed: &mut Offsets, unwanted: Partitions, step: &mut S
     }
 }
 
-/// Deletes the offsets of topics that have neither a subscriber nor a recent commit.
-pub(super) fn expire(committed: &mut Offsets, subscribed: &BTreeSet<String>, step: &mut Step) {
-    let expired = committed.partitions_where(|topic, committed_at| {
+/// The partitions of the topics that have neither a subscriber nor a recent commit.
+pub(super) fn idle(committed: &Offsets, subscribed: &BTreeSet<String>, step: &Step) -> Partitions {
+    committed.partitions_where(|topic, committed_at| {
         !subscribed.contains(topic) && step.now >= committed_at + step.settings.retention
+    })
+}
+
+/// Deletes those of the `idle` offsets whose records are gone.
+pub(super) fn expire(committed: &mut Offsets, idle: Partitions, starts: &Starts, step: &mut Step) {
+    let expired = committed.select(idle).into_iter().map(|(name, mut of)| {
+        let topic = (name.as_str(), of.topic_id);
+        of.partitions.retain(|index, it| starts.have_passed(topic, *index, it.offset));
+        (name, of.partitions.into_keys().collect())
     });
-    delete(committed, expired, step);
+    delete(committed, expired.collect(), step);
 }

@@ -1,47 +1,98 @@
-//! Rewinds committed offsets that lie beyond the end of their partition after a restore.
+//! Brings consumer groups in line with their topics after a restore or a recovery.
 //!
-//! A backup lists the Paxos groups one after another, so it can contain a committed offset without
-//! the records below it. The consumer would then skip the new records that get those offsets.
+//! A committed offset may lie beyond the records that are left, so its consumer would skip the new
+//! records that get those offsets. It is moved back. The members are removed too: one that still
+//! runs must resume from the committed offsets, and one that does not must not block its successor.
 
 use std::error::Error;
+use std::sync::Arc;
 
-use loggos_client::Client;
-use loggos_gateway_common::kafka::group_report::read_ends;
-use loggos_gateway_common::kafka::groups::{Change, Record, SHARDS, log_name, read_shard};
+use loggos_client::{Client, ClientError, ReadLevel};
+use loggos_gateway_common::kafka::groups::{Change, Record, SHARDS, Stored, StoredGroup, log_name};
+use loggos_gateway_common::kafka::table::Table;
+use loggos_gateway_common::kafka::topics::CATALOG_LOG;
 
+use super::consumers::uses_consumer_protocol;
+use super::messages::State;
 use super::settings::Settings;
 use super::store::Store;
+use crate::topics::{Topic, note_arrivals};
 
-/// Lowers each committed offset that is beyond its partition's end to that end. No consumer may be
-/// running.
+/// Ends a restore: records where the partitions end, and rewinds all consumer groups.
 ///
 /// # Errors
 /// If the cluster does not answer, or the topics or groups cannot be read.
 pub async fn rewind_offsets(client: &Client) -> Result<(), Box<dyn Error>> {
-    let ends = read_ends(client).await?;
-    for shard in 0..SHARDS {
-        let mut records = Vec::new();
-        for (name, group) in read_shard(client, shard).await?.groups {
-            for (time, mut change) in group.offsets.snapshot() {
-                let Change::Offsets { topic, offsets } = &mut change else { continue };
-                let Some(ends) = ends.get(topic).filter(|ends| ends.id == offsets.topic_id) else {
-                    continue;
-                };
-                offsets.partitions.retain(|index, committed| {
-                    // A missing log will be re-created empty, so its end is 0.
-                    let end = ends.partitions.get(index).map_or(0, |end| *end as i64);
-                    std::mem::replace(&mut committed.offset, end) > end
-                });
-                if !offsets.partitions.is_empty() {
-                    records.push(Record { time, group: name.clone(), change });
-                }
-            }
-        }
-        if !records.is_empty() {
-            let (mut store, _) =
-                Store::take_over(client, &log_name(shard), Settings::default()).await?;
-            store.append(&records).await?;
+    let topics = arrived_topics(client).await?;
+    for name in (0..SHARDS).map(log_name) {
+        if client.find_log(&name, ReadLevel::ReadIndex).await?.is_some() {
+            let (mut store, stored) = Store::take_over(client, &name, Settings::default()).await?;
+            // The takeover has done this already if the shard names its cluster.
+            let own = client.cluster_id().ok_or("the cluster has no id")?.0;
+            store.append(&rewound(&stored, &topics, own)).await?;
         }
     }
     Ok(())
+}
+
+/// The records that make a shard's state valid in this cluster. The cluster's id comes last, so the
+/// next coordinator repeats the work if they are written only in part.
+pub(super) async fn adoption(client: &Client, stored: &Stored) -> Result<Vec<Record>, ClientError> {
+    let own = client.cluster_id().map(|id| id.0);
+    let Some(own) = own.filter(|own| stored.cluster != Some(*own)) else { return Ok(Vec::new()) };
+    let mut records = Vec::new();
+    if stored.cluster.is_some() {
+        records = rewound(stored, &Box::pin(arrived_topics(client)).await?, own);
+    }
+    records.push(Record::cluster(stored.time, own));
+    Ok(records)
+}
+
+async fn arrived_topics(client: &Client) -> Result<Vec<Arc<Topic>>, ClientError> {
+    let catalog = Table::ignoring_restore(client.clone(), CATALOG_LOG);
+    note_arrivals(client, &catalog).await?;
+    Ok(catalog.cached().values().map(|row| row.value.clone()).collect())
+}
+
+/// The records that remove all members, and lower the offsets. `topics` is sorted by name.
+fn rewound(stored: &Stored, topics: &[Arc<Topic>], cluster: u128) -> Vec<Record> {
+    let mut records = Vec::new();
+    for (name, group) in &stored.groups {
+        let record = |time, change| Record { time, group: name.clone(), change };
+        records.extend(eviction(group).into_iter().map(|change| record(stored.time, change)));
+        for (time, change) in group.offsets.snapshot() {
+            let (Change::Offsets { topic, mut offsets }
+            | Change::FallbackOffsets { topic, mut offsets }) = change
+            else {
+                continue;
+            };
+            let found = topics.binary_search_by(|it| it.name.cmp(&topic)).map(|at| &topics[at]);
+            let found = found.ok().filter(|it| it.id == offsets.topic_id);
+            let Some(divergence) = found.and_then(|it| it.divergence_into(cluster)) else {
+                continue;
+            };
+            offsets.partitions.retain(|index, committed| {
+                let end = divergence.end(*index) as i64;
+                std::mem::replace(&mut committed.offset, end) > end
+            });
+            if !offsets.partitions.is_empty() {
+                records.push(record(time, Change::Offsets { topic, offsets }));
+            }
+        }
+    }
+    records
+}
+
+fn eviction(group: &StoredGroup) -> Vec<Change> {
+    let mut changes = Vec::from_iter(group.members.keys().cloned().map(Change::MemberRemoved));
+    let mut header = group.header.clone();
+    if header.state != State::Empty {
+        if !uses_consumer_protocol(&header) {
+            header.leader.clear();
+            header.protocol.clear();
+        }
+        header.state = State::Empty;
+        changes.push(Change::Header(header));
+    }
+    changes
 }

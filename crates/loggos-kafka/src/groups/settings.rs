@@ -11,7 +11,7 @@ pub struct Settings {
     /// How long a previously empty consumer group waits for more members before it begins a
     /// generation.
     pub initial_delay: Duration,
-    /// How long unused offsets are kept.
+    /// How long unused offsets are kept even if their records are gone.
     pub retention: Duration,
     /// The memory for members and offsets. At the limit, requests that need more are rejected.
     pub bytes_max: usize,

@@ -12,6 +12,7 @@ use tokio::sync::mpsc;
 use tokio::time::timeout;
 
 use super::driver::{JOBS_MAX, Job, Ownership, answer_from};
+use super::rewind::adoption;
 use super::settings::Settings;
 use crate::error::Code;
 
@@ -60,6 +61,9 @@ impl StandIn {
 
     async fn read(&self) -> Result<Stored, ClientError> {
         require_no_restore(&self.client).await?;
-        read_shard_log(&self.client, &self.log_name).await
+        let mut stored = read_shard_log(&self.client, &self.log_name).await?;
+        // After a recovery, answer as the coordinator will once it has taken over.
+        adoption(&self.client, &stored).await?.into_iter().for_each(|record| stored.replay(record));
+        Ok(stored)
     }
 }

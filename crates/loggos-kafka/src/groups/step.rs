@@ -1,5 +1,6 @@
 //! The inputs and outputs of one step of a consumer group's state machine.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use loggos_gateway_common::kafka::groups::{Change, Record};
@@ -21,6 +22,8 @@ pub(super) struct Effects {
     pub replies: Vec<(Handle, Result<Reply, Code>)>,
     /// These are appended after `records`, and answered according to the outcome of that.
     pub proposals: Vec<Proposal>,
+    /// The topics with idle offsets. The coordinator needs their starts to expire any.
+    pub idle_topics: BTreeSet<String>,
 }
 
 /// The records of offsets that are committed within a transaction. They must be one append.

@@ -15,6 +15,7 @@ use loggos_protocol::APPEND_RECORDS_MAX;
 use loggos_protocol::transaction::Outcomes;
 use tokio::time::Instant;
 
+use super::rewind::adoption;
 use super::settings::Settings;
 use super::step::Proposal;
 
@@ -54,6 +55,7 @@ pub(super) struct Store {
 
 impl Store {
     /// Becomes the writer of the log, which is created if necessary, and returns its state.
+    /// A state from another cluster is rewound first.
     pub(super) async fn take_over(
         client: &Client,
         name: &str,
@@ -66,8 +68,8 @@ impl Store {
         // Replay with a separate cursor. If the replay advanced `log` past another coordinator's
         // takeover record with the same fence, this coordinator's appends would wrongly still
         // succeed.
-        let (stored, bytes) = (replay(client, &status).await?, status.bytes as usize);
-        let store = Store {
+        let (mut stored, bytes) = (replay(client, &status).await?, status.bytes as usize);
+        let mut store = Store {
             log,
             settings,
             bytes,
@@ -76,6 +78,11 @@ impl Store {
             snapshot_at: None,
             is_held_back: false,
         };
+        let records = adoption(client, &stored).await?;
+        if !records.is_empty() {
+            store.append(&records).await?;
+            records.into_iter().for_each(|record| stored.replay(record));
+        }
         Ok((store, stored))
     }
 

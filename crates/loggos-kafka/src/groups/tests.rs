@@ -9,6 +9,7 @@ use bytes::Bytes;
 use loggos_gateway_common::kafka::groups::{Record, Stored};
 
 use super::coordinator::Coordinator;
+use super::expiry::Starts;
 use super::messages::*;
 use super::settings::Settings;
 use crate::error::Code;
@@ -25,6 +26,8 @@ struct Fixture {
     log: Vec<Bytes>,
     replies: BTreeMap<Handle, Result<Reply, Code>>,
     last_handle: Handle,
+    /// The id of every topic and the start of its partition 0, unless the topics are deleted.
+    topic: Option<(u128, u64)>,
 }
 
 fn join(identity: &Identity, protocols: &[&str]) -> Join {
@@ -62,7 +65,8 @@ impl Fixture {
         log.iter().for_each(|bytes| stored.replay(Record::decode(bytes.clone()).unwrap()));
         let settings = Settings { bytes_max: 64 << 10, ..Settings::default() };
         let coordinator = Coordinator::new(stored, settings, (log.len() as u128) << 64);
-        Fixture { coordinator, log: log.to_vec(), replies: BTreeMap::new(), last_handle: Handle(0) }
+        let (log, replies) = (log.to_vec(), BTreeMap::new());
+        Fixture { coordinator, log, replies, last_handle: Handle(0), topic: None }
     }
 
     /// Builds a stable consumer group of two members, led by the first. Each member's assignment is
@@ -85,6 +89,12 @@ impl Fixture {
         let effects = self.coordinator.take_effects();
         self.log.extend(effects.records.iter().map(Record::encode));
         self.replies.extend(effects.replies);
+        if !effects.idle_topics.is_empty() {
+            let found = self.topic.map(|(id, start)| (id, [(0, start)].into()));
+            let starts = effects.idle_topics.into_iter().map(|name| (name, found.clone()));
+            self.coordinator.expire(&Starts(starts.collect()));
+            self.pass(0);
+        }
     }
 
     fn send(&mut self, request: Request) -> Handle {
@@ -296,7 +306,18 @@ fn a_new_topic_of_the_same_name_inherits_no_offsets() {
 }
 
 #[test]
-fn offsets_expire_a_week_after_the_last_member_has_gone() {
+fn an_idle_offset_stays_as_long_as_its_record() {
+    for (topic, is_kept) in [((1, 0), true), ((1, 7), true), ((1, 8), false), ((2, 0), false)] {
+        let mut group = Fixture { topic: Some(topic), ..Fixture::load(&[]) };
+        assert_eq!(group.commit(&outsider()), DONE);
+        group.pass(365 * DAY_S);
+        let kept = if is_kept { offsets("t", 1, [0]) } else { OffsetsByTopic::new() };
+        assert!(Fixture::load(&group.log).has_offsets(kept), "{topic:?}");
+    }
+}
+
+#[test]
+fn offsets_of_a_deleted_topic_expire_a_week_after_the_last_member_has_gone() {
     let (mut group, [member, _]) = Fixture::stable([None, None]);
     assert_eq!(group.commit(&member), DONE);
     // The members expire only at the end of this step.

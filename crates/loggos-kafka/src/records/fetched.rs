@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use bytes::Bytes;
+use bytes::{Buf, Bytes};
 use loggos_client::stored::{Part, StoredRead};
 
 use super::fields::{Codec, at};
@@ -13,7 +13,7 @@ use crate::wire::Writer;
 /// the node's reply.
 #[derive(Debug, Default)]
 pub struct Fetched {
-    /// Each batch as its base offset and the bytes after that field.
+    /// Each batch as its base offset and its bytes, in which that field may be wrong.
     batches: Vec<(u64, Bytes)>,
     size: usize,
     /// The offset that follows the records.
@@ -60,19 +60,37 @@ impl Fetched {
             if bytes.len() > room && fetched.size > 0 {
                 break;
             }
-            fetched.push(base..gap.start, &bytes);
+            let last = match part {
+                Part::Records(_) if uses_append_time => fetched.push_all_but_last(base, bytes),
+                _ => (base, bytes),
+            };
+            fetched.push(last.0..gap.start, last.1);
             reached = gap.end;
         }
         if fetched.batches.is_empty() && reached > fetched.next {
-            fetched.push(reached - 1..reached, &commit_marker(reached - 1).into());
+            fetched.push(reached - 1..reached, commit_marker(reached - 1).into());
             fetched.is_gap = true;
         }
         fetched
     }
 
-    fn push(&mut self, offsets: Range<u64>, batches: &Bytes) {
-        (self.size, self.next) = (self.size + batches.len(), offsets.end);
-        self.batches.push((offsets.start, batches.slice(at::LENGTH..)));
+    fn push(&mut self, offsets: Range<u64>, batch: Bytes) {
+        (self.size, self.next) = (self.size + batch.len(), offsets.end);
+        self.batches.push((offsets.start, batch));
+    }
+
+    /// Splits the result of [`encode_fetched`], and returns its last batch with the base offset.
+    fn push_all_but_last(&mut self, mut base: u64, mut batches: Bytes) -> (u64, Bytes) {
+        loop {
+            let length = (&batches[at::LENGTH..]).get_u32() as usize;
+            if at::LEADER_EPOCH + length == batches.len() {
+                return (base, batches);
+            }
+            let (batch, next) =
+                (batches.split_to(at::LEADER_EPOCH + length), (&*batches).get_u64());
+            self.push(base..next, batch);
+            base = next;
+        }
     }
 
     /// Whether the first batch also has records below `offset`.
@@ -85,12 +103,15 @@ impl Fetched {
         self.size
     }
 
-    /// Writes the batches with their total length.
-    pub fn write(self, out: &mut Writer) {
+    /// Writes the batches with their total length. Their checksums do not cover `leader_epoch`.
+    pub fn write(self, leader_epoch: i32, out: &mut Writer) {
         out.length(Some(self.size));
-        for (base, rest) in self.batches {
+        for (base, mut batch) in self.batches {
             out.i64(base as i64);
-            out.share(rest);
+            out.i32((&batch[at::LENGTH..]).get_i32());
+            out.i32(leader_epoch);
+            batch.advance(at::MAGIC);
+            out.share(batch);
         }
     }
 }

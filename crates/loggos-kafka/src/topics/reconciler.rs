@@ -11,6 +11,7 @@ use loggos_gateway_common::kafka::table::{ATTEMPTS_MAX, Row, Table, contended};
 use loggos_protocol::{compaction, tier};
 use tokio::time::sleep;
 
+use super::arrival::{note_arrival, unnoted_arrival};
 use super::{Phase, Topic};
 use crate::settings::Settings;
 
@@ -102,6 +103,9 @@ impl Reconciler<'_> {
 
     async fn prepare_logs(self, row: &Row<Topic>) -> Result<(), ClientError> {
         let (topic, wanted) = (&*row.value, row.value.retention());
+        if let Some(cluster) = unnoted_arrival(self.client, topic) {
+            return note_arrival(self.client, self.catalog, row, cluster).await;
+        }
         self.broker_settings.read().await?;
         let inherited = self.defaults();
         if topic.inherited != inherited {

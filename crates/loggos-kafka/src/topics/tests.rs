@@ -2,7 +2,7 @@
 
 use loggos_client::{LogConfig, LogId};
 
-use super::{Topic, check_name, log_name, new_topic};
+use super::{Divergence, Topic, check_name, log_name, new_topic};
 use crate::error::Code;
 use crate::settings::Operation::{Append, Delete, Set, Subtract};
 use crate::settings::{self, CLEANUP_POLICY, Edit, OF_TOPICS, Operation};
@@ -91,4 +91,32 @@ fn the_stored_form_is_stable() {
     assert_eq!([-1, 0, 1].map(|index| topic.log(index)), [None, Some(LogId(5)), None]);
     assert_eq!((topic.id, topic.batch_bytes_max()), (u128::MAX, 9));
     assert_eq!(serde_json::to_string(&topic).unwrap(), stored);
+}
+
+#[test]
+fn a_reader_diverges_at_the_lowest_end_since_its_epoch() {
+    let mut topic = Topic { base_epoch: Some(10), ..new_topic("t", 2) };
+    topic.divergences = vec![Divergence::creation(10)];
+    assert_eq!((topic.leader_epoch(3), topic.divergence_into(1)), (13, None));
+    topic.note_divergence(2, vec![100, 7], 20);
+    topic.note_divergence(3, vec![60, 9], 20);
+    let ends = |epoch| [0, 1, 2].map(|index| topic.diverges_at(index, epoch));
+    assert_eq!([9, 10, 20].map(ends), [[0, 0, 0], [60, 7, 0], [60, 9, 0]].map(|of| of.map(Some)));
+    assert_eq!((topic.record_epoch(), ends(21)), (21, [None; 3]));
+    assert_eq!([3, 25].map(|of_group| topic.leader_epoch(of_group)), [42, 46]);
+}
+
+#[test]
+fn old_divergences_are_merged_so_that_no_reader_skips() {
+    for (partitions, kept) in [(1, 16), (20_000, 2)] {
+        let mut topic = Topic { base_epoch: Some(0), ..new_topic("t", partitions) };
+        topic.divergences = vec![Divergence::creation(0)];
+        for round in 1..=40 {
+            topic.note_divergence(round.into(), vec![round; partitions as usize], 0);
+        }
+        assert_eq!(topic.divergences.len(), kept);
+        for epoch in 0..40 {
+            assert!((1..=epoch as u64 + 1).contains(&topic.diverges_at(0, epoch).unwrap()));
+        }
+    }
 }

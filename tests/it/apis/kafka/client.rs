@@ -51,6 +51,16 @@ pub(crate) fn batch(producer: Option<ProducerBatch>, records: &[KafkaRecord<'_>]
     batch.finish()
 }
 
+/// Sets the leader epoch of each batch back to the -1 that its producer has sent.
+fn without_epochs(batches: &[u8]) -> Bytes {
+    let (mut batches, mut at) = (batches.to_vec(), 0);
+    while at < batches.len() {
+        batches[at + 12..at + 16].fill(0xff);
+        at += 12 + u32::from_be_bytes(*batches[at + 8..].first_chunk().unwrap()) as usize;
+    }
+    batches.into()
+}
+
 /// The high watermark and the batches of a partition, or its error code.
 pub(crate) type Fetched = Result<(i64, Bytes), i16>;
 
@@ -123,10 +133,20 @@ impl Kafka {
     }
 
     pub(super) fn send_produce(&mut self, acks: i16, topic: &str, index: i32, batch: &[u8]) {
+        self.send_produce_within(30_000, acks, (topic, index), batch);
+    }
+
+    pub(super) fn send_produce_within(
+        &mut self,
+        timeout_ms: i32,
+        acks: i16,
+        (topic, index): (&str, i32),
+        batch: &[u8],
+    ) {
         self.send(0, 8, |out| {
             out.nullable_string(None);
             out.i16(acks);
-            out.i32(30_000);
+            out.i32(timeout_ms);
             out.i32(1);
             out.string(topic);
             out.array([index], Writer::i32);
@@ -170,7 +190,7 @@ impl Kafka {
         response.i32().unwrap();
         Kafka::partitions(response, |input| {
             let (high_watermark, _stable, _aborted) = (input.i64()?, input.i64()?, input.i32()?);
-            Ok((high_watermark, input.bytes()?))
+            Ok((high_watermark, without_epochs(&input.bytes()?)))
         })
     }
 

@@ -16,8 +16,8 @@ use crate::harness::{Cluster, free_address, run, scratch_dir, wait_for};
 const ASSIGNMENT: &[u8] = b"\0\0\0\0\0\x01\0\x01t\0\0\0\x01\0\0\0\0\0\0\0\0";
 
 /// A client of one group, which uses partition 0 of each topic.
-struct Consumer {
-    kafka: Kafka,
+pub(super) struct Consumer {
+    pub(super) kafka: Kafka,
     group: &'static str,
     generation: i32,
     member: String,
@@ -33,7 +33,7 @@ impl Consumer {
     }
 
     /// Connects to the broker that serves the group, and returns its index too.
-    fn at_coordinator(brokers: &[String], group: &'static str) -> (Consumer, usize) {
+    pub(super) fn at_coordinator(brokers: &[String], group: &'static str) -> (Consumer, usize) {
         wait_for("the group has a coordinator", || {
             let address = Consumer::new(Kafka::connect(&brokers[0]), group).find().ok()?;
             let index = brokers.iter().position(|broker| *broker == address)?;
@@ -69,7 +69,7 @@ impl Consumer {
     }
 
     /// Becomes the only member. The short rebalance timeout ends the wait for others.
-    fn join(&mut self) -> Result<(), i16> {
+    pub(super) fn join(&mut self) -> Result<(), i16> {
         let mut response = self.call(11, 1, |out| {
             [120_000, 300].into_iter().for_each(|timeout_ms| out.i32(timeout_ms));
             ["", "consumer"].into_iter().for_each(|text| out.string(text));
@@ -86,7 +86,7 @@ impl Consumer {
         }))
     }
 
-    fn commit(&mut self, topic: &str, offset: i64, metadata: &str) -> Result<(), i16> {
+    pub(super) fn commit(&mut self, topic: &str, offset: i64, metadata: &str) -> Result<(), i16> {
         let mut response = self.call_as_member(8, 5, |out| {
             out.array([topic], Writer::string);
             out.array([0], Writer::i32);
@@ -97,7 +97,7 @@ impl Consumer {
         checked(&mut response)
     }
 
-    fn fetch(&mut self, topic: &str) -> Result<(i64, String), i16> {
+    pub(super) fn fetch(&mut self, topic: &str) -> Result<(i64, String), i16> {
         let mut response = self.call(9, 1, |out| {
             out.array([topic], Writer::string);
             out.array([0], Writer::i32);

@@ -26,7 +26,7 @@ fn stored(cluster: &Cluster) -> Vec<Vec<u8>> {
 }
 
 /// The index of the node that Metadata names for `t`, and its epoch.
-fn leader(broker: &str) -> (usize, i32) {
+pub(super) fn leader(broker: &str) -> (usize, i32) {
     let mut response = Kafka::connect(broker).call(3, 7, |out| {
         out.array(["t"], Writer::string);
         out.bool(false);

@@ -28,6 +28,9 @@ pub struct Record {
 pub enum Change {
     /// Records only the time, and belongs to no group.
     Clock,
+    /// The id of the cluster in which the shard's members and offsets are valid. It belongs to no
+    /// group, and older releases read it as [`Change::Clock`].
+    Cluster(u128),
     Header(Header),
     /// Adds or updates a member. It replaces any member with the same instance id.
     Member(Profile),
@@ -66,6 +69,11 @@ impl Record {
         Record { time, group: String::new(), change: Change::Clock }
     }
 
+    /// A record that stores the cluster's id.
+    pub fn cluster(time: Duration, id: u128) -> Record {
+        Record { time, group: String::new(), change: Change::Cluster(id) }
+    }
+
     /// Encodes the record for the shard's log.
     pub fn encode(&self) -> Bytes {
         let mut out = Writer::new(0, true);
@@ -73,6 +81,10 @@ impl Record {
         out.string(&self.group);
         match &self.change {
             Change::Clock => out.i8(0),
+            Change::Cluster(id) => {
+                out.i8(0);
+                out.uuid(*id);
+            }
             Change::Silence { member, silence } => {
                 out.i8(0);
                 out.string(member);
@@ -118,7 +130,7 @@ impl Record {
         let input = &mut Reader::new(bytes, 0, true);
         let (time, group) = (read_duration(input)?, input.string()?);
         let change = match input.i8()? {
-            0 if group.is_empty() => Change::Clock,
+            0 if group.is_empty() => input.uuid().map_or(Change::Clock, Change::Cluster),
             0 => Change::Silence { member: input.string()?, silence: read_duration(input)? },
             1 => Change::Header(read_header(input)?),
             2 => Change::Member(read_profile(input)?),

@@ -17,12 +17,17 @@ pub struct Stored {
     pub groups: BTreeMap<String, StoredGroup>,
     /// The highest [`Record::time`] replayed so far.
     pub time: Duration,
+    /// The id of the cluster in which this state is valid, unless an older release has written it.
+    pub cluster: Option<u128>,
 }
 
 impl Stored {
     /// Applies the next record of the log.
     pub fn replay(&mut self, Record { time, group, change }: Record) {
         self.time = self.time.max(time);
+        if let Change::Cluster(id) = change {
+            self.cluster = Some(id);
+        }
         self.groups.entry(group).or_default().replay(time, change);
     }
 
@@ -57,7 +62,7 @@ pub struct StoredGroup {
 impl StoredGroup {
     fn replay(&mut self, time: Duration, change: Change) {
         match change {
-            Change::Clock => {}
+            Change::Clock | Change::Cluster(_) => {}
             Change::Header(header) => (self.header, self.changed_at) = (header, time),
             Change::Member(profile) => {
                 let former =

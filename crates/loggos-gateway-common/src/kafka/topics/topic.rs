@@ -8,7 +8,7 @@ use loggos_client::{Client, LogId, Retention};
 use loggos_protocol::tier::LocalRetention;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use super::log_name;
+use super::{Divergence, log_name};
 use crate::kafka::settings::{self, Settings};
 
 /// Whether a topic's logs match its catalog entry, or are still being changed or deleted.
@@ -63,11 +63,14 @@ pub struct Topic {
     pub phase: Phase,
     /// The id of the cluster in which the ids in `logs` are valid. A restore gives logs new ids.
     pub cluster: Option<u128>,
-    /// An offset added to the leader epochs that clients see. It is derived from the creation time,
-    /// because librdkafka before 2.8 ignores the leader of a re-created topic unless its epoch is
-    /// higher.
+    /// An offset added to the leader epochs that clients see. It is derived from the time of the
+    /// last divergence. librdkafka before 2.8 ignores the leader of a re-created topic unless its
+    /// epoch is higher.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub base_epoch: Option<i32>,
+    /// The occasions on which offsets began to be reused, oldest first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub divergences: Vec<Divergence>,
 }
 
 fn write_logs<S: Serializer>(logs: &[LogId], out: S) -> Result<S::Ok, S::Error> {
@@ -82,11 +85,6 @@ impl Topic {
     /// The log of a partition, if it is ready for use.
     pub fn log(&self, index: i32) -> Option<LogId> {
         self.logs.get(usize::try_from(index).ok()?).copied()
-    }
-
-    /// Converts a Paxos group's leader epoch into the one that clients see for this topic.
-    pub fn leader_epoch(&self, of_group: i32) -> i32 {
-        of_group.saturating_add(self.base_epoch.unwrap_or(0))
     }
 
     /// The names of all partitions' logs, including those that do not exist yet.

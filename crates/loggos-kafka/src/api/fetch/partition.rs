@@ -40,15 +40,22 @@ pub(super) struct Wanted {
     bytes_max: i32,
     /// The offset to read from. A negative one is mapped to a value beyond every tail.
     pub offset: u64,
+    /// The leader epoch that the consumer knows, or -1.
+    leader_epoch: i32,
 }
 
 impl Wanted {
     #[inline]
     pub(super) fn decode(input: &mut Reader) -> Decoded<Wanted> {
-        let (index, _leader_epoch) = (input.i32()?, input.since(9, Reader::i32)?);
+        let (index, leader_epoch) = (input.i32()?, input.since(9, Reader::i32)?.unwrap_or(-1));
         let offset = input.i64()? as u64;
         let _for_replicas = (input.since(12, Reader::i32)?, input.since(5, Reader::i64)?);
-        Ok(Wanted { index, bytes_max: input.i32()?.clamp(1, READ_BYTES_MAX), offset })
+        Ok(Wanted { index, bytes_max: input.i32()?.clamp(1, READ_BYTES_MAX), offset, leader_epoch })
+    }
+
+    /// Whether the consumer has missed a restore or a recovery, so that it must check its offset.
+    pub(super) fn predates(&self, topic: &Topic) -> bool {
+        (0..topic.leader_epoch_min()).contains(&self.leader_epoch)
     }
 }
 
@@ -77,12 +84,14 @@ pub(super) struct Partition {
 
 impl Partition {
     pub(super) fn new(
-        Wanted { index, bytes_max, offset }: Wanted,
+        wanted @ Wanted { index, bytes_max, offset, .. }: Wanted,
         source: Source,
         bounds: Bounds,
         accepts_zstd: bool,
         pauses: &Pauses,
     ) -> Partition {
+        let is_fenced = source.as_ref().is_ok_and(|(topic, _)| wanted.predates(topic));
+        let source = if is_fenced { Err(Code::FencedLeaderEpoch) } else { source };
         Partition {
             index,
             offset,
@@ -376,7 +385,8 @@ impl Partition {
         let Bounds { first, tail, high, .. } = self.bounds;
         let preferred_replica = self.preferred_replica.filter(|_| code == Code::None);
         write_bounds(out, self.index, code, first..tail, high, preferred_replica);
-        std::mem::take(&mut self.records).write(out);
+        let epoch = self.source.as_ref().map_or(-1, |(topic, _)| topic.record_epoch());
+        std::mem::take(&mut self.records).write(epoch, out);
     }
 }
 

@@ -82,7 +82,10 @@ impl WantedTopic {
                 }
                 Some((&tails.topic, tails.get(wanted.index)?))
             });
-            if let Some(first) = cached.and_then(|(_, tail)| tail.first_if_at(wanted.offset)) {
+            if let Some((topic, tail)) = cached
+                && !wanted.predates(topic)
+                && let Some(first) = tail.first_if_at(wanted.offset)
+            {
                 *progress = Progress::Idle { first };
                 continue;
             }

@@ -53,7 +53,7 @@ pub(super) async fn consume(client: Client, mut rng: Rng, reports: Arc<Reports>)
         {
             Ok(read) => {
                 let mut out = Writer::new(0, false);
-                Fetched::new(&read, false, bytes_max as usize).write(&mut out);
+                Fetched::new(&read, false, bytes_max as usize).write(-1, &mut out);
                 if let Err(why) =
                     report(&client, &out.into_bytes()[size_of::<u32>()..], (first, from), &reports)
                 {

@@ -1,0 +1,146 @@
+//! A consumer learns where a restore, a recovery or a new topic has begun to reuse offsets.
+
+use loggos_client::{LogId, ReadLevel};
+use loggos_kafka::Code;
+use loggos_kafka::wire::{Reader, Writer};
+
+use super::client::{Kafka, batch, produce_at_leader, record, start};
+use super::groups::Consumer;
+use super::leader_epochs::leader;
+use crate::harness::{run, scratch_dir, wait_for};
+
+fn records(count: usize) -> Vec<u8> {
+    batch(None, &vec![record(b"x"); count])
+}
+
+fn leader_epoch(broker: &str) -> i32 {
+    wait_for("it has an epoch", || Some(leader(broker).1).filter(|epoch| *epoch >= 0))
+}
+
+/// Fetches from partition 0 of `t` as of a leader epoch. Returns the epoch of the first batch.
+fn fetch(broker: &str, offset: i64, leader_epoch: i32) -> Result<i32, i16> {
+    let mut response = Kafka::connect(broker).call(1, 9, |out| {
+        [-1, 0, 1, i32::MAX].into_iter().for_each(|field| out.i32(field));
+        out.i8(0);
+        [0, -1].into_iter().for_each(|session| out.i32(session));
+        out.array(["t"], Writer::string);
+        out.array([0], Writer::i32);
+        out.i32(leader_epoch);
+        [offset, -1].into_iter().for_each(|field| out.i64(field));
+        out.i32(i32::MAX);
+        out.empty_array();
+    });
+    _ = (response.i32(), response.i16(), response.i32());
+    _ = (response.array(Reader::string), response.array(Reader::i32));
+    let code = response.i16().unwrap();
+    _ = (response.i64(), response.i64(), response.i64(), response.i32());
+    let mut first = Reader::new(response.bytes().unwrap(), 0, false);
+    if code == 0 { Ok(first.i64().and(first.i32()).and(first.i32()).unwrap()) } else { Err(code) }
+}
+
+/// Asks OffsetForLeaderEpoch about partition 0 of `t`.
+fn end_of(broker: &str, epoch: i32) -> i64 {
+    let mut response = Kafka::connect(broker).call(23, 2, |out| {
+        out.array(["t"], Writer::string);
+        out.array([0], Writer::i32);
+        [-1, epoch].into_iter().for_each(|field| out.i32(field));
+    });
+    _ = (response.i32(), response.array(Reader::string), response.i32());
+    assert_eq!((response.i16(), response.i32(), response.i32()), (Ok(0), Ok(0), Ok(epoch)));
+    response.i64().unwrap()
+}
+
+/// What a consumer remembers after it has read `t`.
+struct Seen {
+    record_epoch: i32,
+    leader_epoch: i32,
+}
+
+impl Seen {
+    fn at(broker: &str) -> Seen {
+        let leader_epoch = leader_epoch(broker);
+        let record_epoch = fetch(broker, 0, leader_epoch).unwrap();
+        assert!((0..=leader_epoch).contains(&record_epoch), "{record_epoch}");
+        Seen { record_epoch, leader_epoch }
+    }
+
+    /// Checks what the consumer is told by a broker whose partition differs from `offset` on.
+    fn assert_diverged(&self, broker: &str, offset: i64, tail: i64) {
+        let now = Seen::at(broker);
+        assert!(now.leader_epoch > self.leader_epoch && now.record_epoch > self.record_epoch);
+        for from in [offset, tail] {
+            assert_eq!(fetch(broker, from, self.leader_epoch), Err(Code::FencedLeaderEpoch.into()));
+        }
+        assert_eq!([self, &now].map(|of| end_of(broker, of.record_epoch)), [offset, tail]);
+    }
+}
+
+#[test]
+fn a_restore_ends_the_epoch_and_the_memberships_of_its_backup() {
+    let (cluster, brokers) = start(1, &[]);
+    let (mut member, _) = Consumer::at_coordinator(&brokers, "g");
+    member.kafka.create_topic("t", 1);
+    assert_eq!(produce_at_leader(&brokers, &records(10)), Ok(0));
+    member.join().unwrap();
+    let folder = scratch_dir();
+    cluster.command(&format!("backup --to {}/set", folder.path().display())).unwrap();
+    assert_eq!(produce_at_leader(&brokers, &records(10)), Ok(10));
+    let seen = Seen::at(&brokers[0]);
+    assert_eq!(end_of(&brokers[0], seen.record_epoch), 20);
+
+    let (restored, brokers) = start(1, &[]);
+    restored.command(&format!("restore --from {}/set", folder.path().display())).unwrap();
+    let client = restored.client();
+    let log = client.find_log("kafka/t/0", ReadLevel::ReadIndex).unwrap().unwrap().log;
+    client.of_log(LogId(log)).append(&["before any Kafka client"]).unwrap();
+    assert_eq!(produce_at_leader(&brokers, &records(14)), Ok(11));
+    seen.assert_diverged(&brokers[0], 10, 25);
+    member.kafka = Consumer::at_coordinator(&brokers, "g").0.kafka;
+    assert_eq!(member.commit("t", 20, ""), Err(Code::UnknownMemberId.into()));
+    assert_eq!(Consumer::at_coordinator(&brokers, "g").0.commit("t", 3, ""), Ok(()), "it is empty");
+}
+
+#[test]
+fn a_recovery_ends_the_epoch_and_moves_offsets_back() {
+    let (mut cluster, brokers) = start(2, &[]);
+    Kafka::connect(&brokers[0]).create_topic("t", 1);
+    assert_eq!(produce_at_leader(&brokers, &records(10)), Ok(0));
+    // Like an offset whose records only the lost member has had.
+    let mut member = wait_for("a member has committed", || {
+        let (mut member, _) = Consumer::at_coordinator(&brokers, "g");
+        member.join().and_then(|()| member.commit("t", 20, "")).ok().map(|()| member)
+    });
+    let seen = Seen::at(&brokers[0]);
+
+    (0..2).for_each(|index| cluster.kill_node(index));
+    let data = cluster.nodes[0].data.to_str().unwrap();
+    assert!(run(&["recover", "--data", data, "--abandon-members", "2"]).status.success());
+    cluster.start_node_with(0, &["--kafka", &brokers[0]]);
+    let brokers = &brokers[..1];
+    assert_eq!(produce_at_leader(brokers, &records(15)), Ok(10));
+    seen.assert_diverged(&brokers[0], 10, 25);
+    member.kafka = Consumer::at_coordinator(brokers, "g").0.kafka;
+    assert_eq!(member.commit("t", 21, ""), Err(Code::UnknownMemberId.into()));
+    assert_eq!(member.fetch("t"), Ok((10, String::new())));
+
+    // Another coordinator must not move the offset back again.
+    assert_eq!(Consumer::at_coordinator(brokers, "g").0.commit("t", 22, ""), Ok(()));
+    cluster.kill_node(0);
+    cluster.start_node_with(0, &["--kafka", &brokers[0]]);
+    assert_eq!(Consumer::at_coordinator(brokers, "g").0.fetch("t"), Ok((22, String::new())));
+}
+
+#[test]
+fn a_topic_that_is_created_again_has_none_of_the_earlier_records() {
+    let (_cluster, brokers) = start(1, &[]);
+    let mut kafka = Kafka::connect(&brokers[0]);
+    let [first, second] = [0, 1100].map(|pause_ms| {
+        _ = kafka.delete_topics(&["t"]);
+        std::thread::sleep(std::time::Duration::from_millis(pause_ms));
+        kafka.create_topic("t", 1);
+        assert_eq!(produce_at_leader(&brokers, &records(5)), Ok(0));
+        Seen::at(&brokers[0]).record_epoch
+    });
+    let of_apache_kafka = 3;
+    assert_eq!([first, second, of_apache_kafka].map(|it| end_of(&brokers[0], it)), [0, 5, 5]);
+}
