@@ -6,7 +6,9 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 pub(crate) use loggos_client::meters::Usage;
-use loggos_client::{Client, ClientError, Compression, Quota, Secret, Token};
+use loggos_client::{
+    Action, Client, ClientError, ClientOptions, Compression, Quota, Secret, Token,
+};
 use loggos_gateway_common::credentials::{Credential, Lookups, REFUSAL_DELAY};
 use loggos_gateway_common::metrics::METRICS;
 use loggos_protocol::GROUPS_MAX;
@@ -89,14 +91,23 @@ impl Account {
     /// Appends and reads use this client so that they do not delay the gateway's own requests.
     pub(crate) async fn client(&self, options: &KafkaOptions) -> Result<Client, ClientError> {
         let connect = async || {
-            Client::connect_uncommitted(
-                &options.targets,
-                self.credential.client_options(&options.client),
-            )
-            .await
-            .inspect(Client::order_appends_by_log)
+            Client::connect_uncommitted(&options.targets, self.writer_options(&options.client))
+                .await
+                .inspect(Client::order_appends_by_log)
         };
         self.client.get_or_try_init(connect).await.cloned()
+    }
+
+    /// Presents the secret's hash, which only a broker can vouch for. The nodes then know that the
+    /// batches have been checked.
+    fn writer_options(&self, gateway: &ClientOptions) -> ClientOptions {
+        let mut options = self.credential.client_options(gateway);
+        if let Some(secret) = self.credential.secret().filter(|_| !self.token().has(Action::Admin))
+        {
+            let hash = Secret::of_hash(hash_of(secret));
+            options.token = gateway.token.as_ref().map(|own| hash.vouched_by(own)).or(Some(hash));
+        }
+        options
     }
 
     /// Like [`Account::client`], but the client reads only committed records.
@@ -140,6 +151,12 @@ impl Account {
             sleep_until(throttled_until).await;
         }
     }
+}
+
+fn hash_of(secret: &Secret) -> [u8; 32] {
+    secret.known_hash().unwrap_or_else(|| {
+        *digest(&SHA256, secret.expose().as_bytes()).as_ref().first_chunk().expect("32 bytes")
+    })
 }
 
 #[derive(Debug)]
@@ -189,9 +206,7 @@ impl Accounts {
             sleep(REFUSAL_DELAY).await;
             return Ok(None);
         };
-        let hash = secret.known_hash().unwrap_or_else(|| {
-            *digest(&SHA256, secret.expose().as_bytes()).as_ref().first_chunk().expect("32 bytes")
-        });
+        let hash = hash_of(&secret);
         let mut known = self.by_hash.lock().unwrap_or_else(PoisonError::into_inner);
         // Compare the tokens, because the permissions may have changed since the account was
         // cached, or a certificate's subject may have been bound to another token.

@@ -65,6 +65,10 @@ impl Caller {
         (0..partitions).any(|index| self.sees(&log_name(name, index)))
     }
 
+    pub(crate) fn sees_settings_of(&self, topic: &Topic) -> bool {
+        topic.log_names().any(|log| self.account.token().sees_settings(&log))
+    }
+
     /// Records the caller's `action` on `subject` in the audit log. Does nothing if the gateway
     /// uses no access tokens.
     pub(crate) async fn audit(&self, action: &str, subject: &str) -> Result<(), ClientError> {

@@ -31,7 +31,7 @@ use crate::status::MemberRole;
 /// runs that span logs, fence guards and backdated restores. Level 8 adds
 /// [compaction by key](crate::compaction) and placement, and lets a tier rewrite its objects and
 /// move. Level 9 adds transactions.
-pub const FEATURE_LEVEL_MAX: u16 = 9;
+pub const FEATURE_LEVEL_MAX: u16 = 10;
 
 /// The maximum length of the list of removed nodes. Once it is full, every unused id below the
 /// first entry also counts as removed.

@@ -11,6 +11,7 @@
 //!          4 secret text, linearizable u8; 5 by text, action text, subject text; 6 after text
 //! ```
 
+mod acl;
 pub mod records;
 mod rule;
 
@@ -610,7 +611,7 @@ mod tests {
         ] {
             let permitted = Action::ALL.into_iter().filter(|action| token.permits(*action, log));
             assert_eq!(Vec::from_iter(permitted), expected, "{log}");
-            assert!(token.sees(log), "{log}");
+            assert_eq!(token.sees(log), !expected.is_empty(), "{log}");
         }
         assert!(token.allows(Permission::Create, "kafka/t/0"));
         assert!(!token.allows(Permission::Delete, "kafka/t/0") && !token.has(Action::Admin));

@@ -90,8 +90,10 @@ impl ListedTopic {
             bytes: log.bytes,
             log: log.name,
         }));
-        let own = OF_TOPICS.iter().filter(|it| settings.is_set(it));
-        let others = OF_TOPICS.iter().filter(|it| inherited.is_set(it) && !settings.is_set(it));
+        let shows = token.is_none_or(|of| partitions.iter().any(|it| of.sees_settings(&it.log)));
+        let shown = if shows { OF_TOPICS } else { &[] };
+        let own = shown.iter().filter(|it| settings.is_set(it));
+        let others = shown.iter().filter(|it| inherited.is_set(it) && !settings.is_set(it));
         let lags = groups.iter().filter_map(|group| {
             let (_, lag) = group.lag_by_topic().find(|(topic, _)| topic == name)?;
             Some((group.name.clone(), lag))

@@ -1,5 +1,5 @@
-//! CreateTopics. Every node holds every partition, so the replicas that a client asks for are only
-//! checked: the cluster must be large enough for them.
+//! CreateTopics. Every member of a Paxos group holds all its partitions, so the replicas that a
+//! client asks for are only checked: the groups must be large enough for them.
 
 use std::collections::BTreeSet;
 
@@ -43,7 +43,9 @@ impl NewTopic {
         if cluster.members().is_empty() {
             return Err(Code::RequestTimedOut.because("the cluster does not answer"));
         }
-        let size = cluster.members().len().max(cluster.brokers.len());
+        // Witnesses count, but gateways and the nodes outside a group add nothing to its safety.
+        let members = cluster.groups.first().map_or(0, |view| view.members.len());
+        let size = cluster.replication_factor().max(members);
         if self.replication_factor.is_some_and(|factor| factor < 1 || factor as usize > size) {
             let why = format!("the replication factor must be -1, or from 1 to {size} here");
             return Err(Code::InvalidReplicationFactor.because(why));
@@ -114,7 +116,8 @@ impl Call for CreateTopics {
                 let topic = result.as_ref().ok();
                 out.i32(topic.map_or(-1, |topic| topic.partitions));
                 out.i16(topic.map_or(-1, |_| cluster.replication_factor() as i16));
-                let entries = topic.map(|topic| topic_entries(topic, has_tier)).unwrap_or_default();
+                let shown = topic.filter(|topic| caller.sees_settings_of(topic));
+                let entries = shown.map(|topic| topic_entries(topic, has_tier)).unwrap_or_default();
                 out.structs(entries, |out, entry| entry.write_summary(out));
             });
         });

@@ -11,7 +11,7 @@ use crate::caller::Caller;
 use crate::error::{Code, Failure};
 use crate::groups::scope_name;
 use crate::settings::{self, Kind, Setting, Settings};
-use crate::topics::Topic;
+use crate::topics::{Topic, log_name};
 use crate::wire::{Decoded, Reader, Writer};
 
 #[derive(Debug)]
@@ -151,24 +151,21 @@ fn describe(
     of: &Resource,
     has_tier: bool,
 ) -> Result<Vec<Entry>, Failure> {
+    let why = "the token does not permit `describe-configs` here";
     match of.target(cluster)? {
         Target::Broker(id) => Ok(broker_entries(caller, cluster, id)),
-        Target::Group(name) if caller.sees(&scope_name(name)) => {
+        Target::Group(name) if caller.account.token().sees_settings(&scope_name(name)) => {
             let own = group_settings::of(&caller.app.topics.broker_settings.cached(), name);
             Ok(OF_GROUPS.iter().map(|it| Entry::of(it, &[(&own, Source::Group)])).collect())
         }
-        Target::Group(_) => {
-            Err(Code::GroupAuthorizationFailed.because("the token does not cover this group"))
-        }
-        Target::Topic(name) if caller.sees_topic(name) => caller
-            .app
-            .topics
-            .cached(name)
-            .map(|topic| topic_entries(&topic, has_tier))
-            .ok_or_else(unknown_topic),
-        Target::Topic(_) => {
-            Err(Code::TopicAuthorizationFailed.because("the token does not cover this topic"))
-        }
+        Target::Group(_) => Err(Code::GroupAuthorizationFailed.because(why)),
+        Target::Topic(name) => match caller.app.topics.cached(name) {
+            Some(topic) if caller.sees_settings_of(&topic) => Ok(topic_entries(&topic, has_tier)),
+            None if caller.account.token().sees_settings(&log_name(name, 0)) => {
+                Err(unknown_topic())
+            }
+            _ => Err(Code::TopicAuthorizationFailed.because(why)),
+        },
     }
 }
 

@@ -56,7 +56,7 @@ pub(super) fn shard<'a>(caller: &'a Caller, group: &str) -> Result<&'a Shard, Co
     is_permitted.then(|| caller.app.groups.shard(group)).ok_or(Code::GroupAuthorizationFailed)
 }
 
-/// Whether the caller may read the group, or has any rule for it.
+/// Whether the caller may read the group, or has a rule that lets it describe the group.
 pub(super) fn may_describe(caller: &Caller, group: &str) -> bool {
     let scope = scope_name(group);
     caller.permits(Action::Read, &scope) || caller.allows(Permission::Describe, &scope)

@@ -62,7 +62,8 @@ pub(super) fn on_cluster(caller: &Caller) -> i32 {
 /// Returns the caller's ACL operations on a visible topic, based on the topic's first partition.
 pub(super) fn on_topic(caller: &Caller, topic: &str) -> i32 {
     let log = log_name(topic, 0);
-    on_topic_with(|permission| caller.allows(permission, &log))
+    let hidden = if caller.account.token().sees_settings(&log) { 0 } else { DESCRIBE_CONFIGS };
+    on_topic_with(|permission| caller.allows(permission, &log)) & !hidden
 }
 
 pub(super) fn on_group(caller: &Caller, group: &str) -> i32 {

@@ -186,7 +186,8 @@ impl<'a> Changes<'a> {
     /// Reads the catalog. Fails if the caller's token does not cover the topic's first partition.
     async fn read(self, change: Change, name: &str) -> Result<Rows<Topic>, Failure> {
         let first = log_name(name, 0);
-        if !self.allows(|caller| caller.sees(&first)) && !self.creates_any_topic(change) {
+        let covers = |it: &Caller| it.sees(&first) || it.allows(change.describe().1, &first);
+        if !self.allows(covers) && !self.creates_any_topic(change) {
             return Err(denied(change, &first));
         }
         self.topics.read().await.map_err(admin_failure)

@@ -113,8 +113,13 @@ pub(super) fn check_log(
     log: LogId,
 ) -> Result<(), RequestError> {
     let name = logs.name(log);
+    let permits = |action| match name {
+        Some(name) => token.permits_on_log(action, name),
+        None if action == Action::Manage => token.has_without_acls(action),
+        None => token.has(action),
+    };
     match action {
-        Some(action) if !name.map_or(token.has(action), |name| token.permits(action, name)) => {
+        Some(action) if !permits(action) => {
             Err(denied(token, &format!("{} this log", action.name())))
         }
         None if name.is_some_and(|name| !token.sees(name)) => Err(denied(token, "use this log")),
@@ -140,7 +145,9 @@ pub(super) fn check_request(
         Request::DeleteLog { log, .. } | Request::SetRetention { log, .. } => {
             return on(Action::Manage, log);
         }
-        Request::CreateLog { name, .. } => (token.permits(Action::Manage, name), "create this log"),
+        Request::CreateLog { name, .. } => {
+            (token.permits_on_log(Action::Manage, name), "create this log")
+        }
         Request::FindLog { name, .. } => (token.sees(name), "use this log"),
         // A backup's listing cancels any other backup's, so it needs read access to every log.
         Request::ListLogs { logs_max: u32::MAX, .. } => {

@@ -105,6 +105,8 @@ struct Client {
     is_metered: bool,
     /// The codecs that the client can decompress.
     codecs: Codecs,
+    /// Whether the client has presented the hash of a secret, as only Kafka's brokers do.
+    is_broker: bool,
     /// The client's hello, kept during [`Phase::Delayed`].
     delayed: Option<Box<ClientHello>>,
     last_audited: Option<Box<(Ballot, AuditEntry)>>,
@@ -142,6 +144,7 @@ impl Client {
             principal: None,
             is_metered: false,
             codecs: Codecs::default(),
+            is_broker: false,
             delayed: None,
             last_audited: None,
             to_migrate: Vec::new(),
@@ -258,10 +261,16 @@ impl Clients {
         self.conns.get(&conn).map(|client| client.codecs).unwrap_or_default()
     }
 
+    /// Whether a Kafka broker has vouched for the token of an admitted client.
+    pub(super) fn is_broker(&self, conn: ConnId) -> bool {
+        self.conns.get(&conn).is_some_and(|client| client.is_broker)
+    }
+
     /// Takes note of a client's codecs and address. A relayed client keeps its own address.
     pub(super) fn on_hello(&mut self, conn: ConnId, hello: &ClientHello) {
         let client = self.client_mut(conn);
         (client.codecs, client.from) = (hello.codecs, hello.origin.address);
+        client.is_broker = hello.hello.token.as_ref().is_some_and(|it| it.known_hash().is_some());
     }
 
     pub(super) fn address(&mut self, conn: ConnId) -> SocketAddr {

@@ -7,6 +7,7 @@
 
 mod access;
 mod accounts;
+mod acl_limits;
 mod admission;
 mod append_checks;
 mod audit_log;

@@ -28,14 +28,15 @@ pub(super) fn check_side_effects(
     if appends_wherever_it_trims || !token.has(Action::Trim) {
         return Ok(());
     }
-    let only_trims = |log| token.permits(Action::Trim, log) && !token.permits(Action::Append, log);
+    let only_trims =
+        |log| token.permits(Action::Trim, log) && !token.permits_without_acls(Action::Append, log);
     let what = match *request {
         Request::Trim { log, fence: Some(fence), .. } => {
             match node.machine().logs().get(log.within_group()) {
                 // Fail, so that the check is repeated: an unapplied slot may create the log.
                 None => return Err(RequestError::no_such_log(log)),
                 Some(log) if fence > log.fence && only_trims(&log.config.name) => {
-                    "raise the fence of this log, which needs `append`"
+                    "raise the fence of this log, which needs `append` other than by an ACL"
                 }
                 Some(_) => return Ok(()),
             }

@@ -7,12 +7,12 @@ use super::Action;
 /// The names under these prefixes come from Kafka's clients, and may contain any character.
 const FREE_FORM_PREFIXES: [&str; 2] = ["kafka-groups/", "kafka-transactions/"];
 
-/// What a [`Rule`] permits: an [`Action`], or one of the finer operations of Kafka's ACLs. Every
-/// permission also lets the token see the logs that match.
+/// What a [`Rule`] permits: an [`Action`], or one of the finer operations of Kafka's ACLs. As in
+/// Kafka, all but `Create`, `AlterConfigs` and `DescribeConfigs` also let the token see the logs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Permission {
-    /// Append records, and raise fences.
+    /// Append records, and raise fences unless the rule is one of Kafka's ACLs.
     Append,
     /// Read and follow records.
     Read,
@@ -86,7 +86,8 @@ impl Permission {
             || matches!(
                 (self, other),
                 (All, _)
-                    | (_, Describe | DescribeConfigs)
+                    | (Append | Read | Trim | Manage | Delete | Alter, Describe)
+                    | (Manage | AlterConfigs, DescribeConfigs)
                     | (Manage, Create | Delete | Alter | AlterConfigs)
                     | (Delete, Trim)
             )

@@ -5,8 +5,13 @@ use std::num::NonZeroU32;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use loggos_client::blocking::Client;
-use loggos_client::{ClientOptions, GroupId, LogConfig, Secret, Token};
+use loggos_client::{
+    Action, AppendOptions, ClientOptions, FenceToken, GroupId, LogConfig, LogId, Position,
+    ReadLevel, Retention, Secret, Token,
+};
 use loggos_kafka::Code;
+use loggos_kafka::records::{Batch, Intake, KafkaRecord, Rules};
+use loggos_kafka::wire::Writer;
 use loggos_protocol::mail::MailRequest;
 use loggos_protocol::token_records::{EditCommand, TokenEdit};
 use ring::{digest, hmac, pbkdf2};
@@ -44,7 +49,15 @@ impl Secured {
     }
 
     fn client(&self) -> Client {
-        let options = ClientOptions { token: Some(self.root.clone()), ..ClientOptions::default() };
+        self.client_of(&self.root)
+    }
+
+    fn log(&self, name: &str) -> LogId {
+        LogId(self.client().find_log(name, ReadLevel::ReadIndex).unwrap().unwrap().log)
+    }
+
+    fn client_of(&self, secret: &Secret) -> Client {
+        let options = ClientOptions { token: Some(secret.clone()), ..ClientOptions::default() };
         wait_for("it answers", || Client::connect(self.cluster.addresses(), options.clone()).ok())
     }
 
@@ -235,6 +248,92 @@ fn each_acl_grants_one_operation_until_it_is_deleted() {
         (shop.create_topics(&["other"], 1, &[]), shop.delete_one_topic("other")),
         (vec![0], denied)
     );
+}
+
+#[test]
+fn no_acl_fences_a_partition() {
+    let secured = Secured::start();
+    secured.session(&secured.root).create_topic("t", 1);
+    let headers = vec![("loggos-fence", Some(&b"1"[..]))];
+    let fenced = batch(None, &[KafkaRecord { headers, ..record(b"x") }]);
+    for (name, rule) in [("writer", "append:kafka/t/*"), ("owner", "all:kafka/*")] {
+        let secret = secured.create_token(name, &[rule]);
+        let denied = Err(Code::TopicAuthorizationFailed.into());
+        assert_eq!(secured.session(&secret).produce("t", 0, &fenced), denied);
+        let log = secured.client_of(&secret).of_log(secured.log("kafka/t/0"));
+        let refusal = log.fence(FenceToken(1)).unwrap_err().to_string();
+        assert!(refusal.contains("an ACL does not permit"), "{refusal}");
+        assert!(log.trim(Position(0), Some(FenceToken(1))).is_err());
+        log.append(&["the session goes on, and there is no fence"]).unwrap();
+    }
+    let (actions, logs) = (vec![Action::Append], vec!["kafka/t/*".into()]);
+    let token = Token { name: "ledger".into(), actions, logs, ..Token::default() };
+    let secret = secured.client().create_token(&token).unwrap();
+    assert_eq!(secured.session(&secret).produce("t", 0, &fenced), Ok(2));
+}
+
+#[test]
+fn other_ports_give_an_acl_only_the_records_of_partitions() {
+    let secured = Secured::start();
+    assert_eq!(secured.session(&secured.root).create_topics(&["t"], 1, &[]), [0]);
+    let rules = ["all:kafka/*", "all:kafka-groups/*", "append:kafka-cluster"];
+    let (admin, user) = (secured.client(), secured.client_of(&secured.create_token("u", &rules)));
+    let partition = user.of_log(secured.log("kafka/t/0"));
+    partition.append(&["a", "b"]).unwrap();
+    partition.trim(Position(1), None).unwrap();
+
+    assert!(user.create_log(&LogConfig::named("kafka/t/1")).is_err());
+    assert!(user.delete_log(partition.log()).is_err());
+    assert!(
+        partition.set_retention(Retention { age_s: Some(86_400), ..Default::default() }).is_err()
+    );
+    let commit = async |user: &loggos_client::Client| {
+        user.transaction().append(partition.log(), &["c"]).commit().await
+    };
+    assert!(user.block_on(commit).is_err());
+    for name in ["kafka/notes", "kafka-groups/g", "kafka-cluster"] {
+        let log = user.of_log(admin.create_log(&LogConfig::named(name)).unwrap());
+        assert!(log.append(&["x"]).is_err(), "{name}");
+        assert!(log.read(Position(0), Default::default()).is_err(), "{name}");
+    }
+
+    // A node does not check the inside of a batch, so a malformed one would stop all consumers.
+    let sent = batch(None, &[record(b"x")]);
+    let block = Batch::parse(&sent).unwrap().store(&mut Intake::from(Rules::default())).unwrap();
+    let store = async |log: &loggos_client::Client| {
+        let block = (block.bytes.clone().into(), block.records);
+        log.queue_producer_block(block, AppendOptions::default(), None, None).await.await
+    };
+    assert!(partition.block_on(store).is_err());
+    assert_eq!(admin.of_log(partition.log()).block_on(store), Ok(Position(2)));
+}
+
+#[test]
+fn an_acl_implies_only_the_descriptions_that_it_does_in_kafka() {
+    let secured = Secured::start();
+    secured.session(&secured.root).create_topic("t", 1);
+    for (permission, expected) in [
+        ("read", (true, false)),
+        ("append", (true, false)),
+        ("delete", (true, false)),
+        ("alter", (true, false)),
+        ("describe", (true, false)),
+        ("create", (false, false)),
+        ("alter-configs", (false, true)),
+        ("describe-configs", (false, true)),
+        ("all", (true, true)),
+    ] {
+        let rule = format!("{permission}:kafka/t/*");
+        let mut user = secured.session(&secured.create_token(permission, &[&rule]));
+        let mut settings = user.call(32, 0, |out| {
+            out.array([TOPIC], Writer::i8);
+            out.string("t");
+            out.null_array();
+        });
+        _ = (settings.i32(), settings.i32());
+        let found = (user.offset_at("t", -1).is_ok(), settings.i16() == Ok(0));
+        assert_eq!(found, expected, "{permission}");
+    }
 }
 
 #[test]

@@ -233,6 +233,12 @@ impl Appender<'_> {
         } else {
             self.encode(&topic, log, &batch)?
         };
+        if block.conditions.fence.is_some()
+            && !account.token().permits_without_acls(Action::Append, &topics::log_name(name, index))
+        {
+            let why = "an ACL does not permit fencing: that needs a token with `--allow append`";
+            return Err(Code::TopicAuthorizationFailed.because(why));
+        }
         memory.shrink_to(block.bytes.capacity());
         for (turn, amount) in turns.into_iter().zip([1, block.bytes.len() + APPEND_OVERHEAD_BYTES])
         {

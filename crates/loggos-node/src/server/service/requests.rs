@@ -21,6 +21,7 @@ use super::Server;
 use crate::node::{Reply, RequestHandle};
 use crate::server::access::{admit_in_session, check_log, check_request, level_of_denial};
 use crate::server::accounts::Principal;
+use crate::server::acl_limits::check_acl_limits;
 use crate::server::append_checks::{
     check_append, check_append_with_header, check_huge_record, check_huge_size,
 };
@@ -303,6 +304,9 @@ impl Server {
             && let Err(denial) = check_request(token, node.machine().logs(), request)
         {
             return admit_in_session(node.machine(), caller.principal, request, denial);
+        }
+        if let Some(token) = token.filter(|token| token.has_acls()) {
+            check_acl_limits(token, clients.is_broker(caller.handle.conn), node, request)?;
         }
         if let Request::Append { log, conditions, .. } = *request {
             let log = self.numbers.for_append(log);

@@ -83,7 +83,12 @@ impl Server {
         mut change: TransactionChange,
     ) -> Result<(), RequestError> {
         let token = self.authorizer.token_of(&self.node, caller.principal)?;
-        if let Some(token) = token.filter(|token| !change.is_permitted(token)) {
+        // In Kafka, holding up a partition's readers needs an ACL for a transactional id.
+        let is_native = change.id().is_some_and(|id| !id.starts_with(KAFKA_PREFIX));
+        let is_permitted = |token: &Token| {
+            change.is_permitted(token) && (!is_native || token.has_without_acls(Action::Append))
+        };
+        if let Some(token) = token.filter(|token| !is_permitted(token)) {
             return Err(denied(token, "make this change to a transaction"));
         }
         check_level(&self.node, "a transaction", self.limits.transactions_feature_level)?;
