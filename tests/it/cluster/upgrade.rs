@@ -9,7 +9,10 @@ use loggos_protocol::{OVERSIZE_HEADER, RECORD_BYTES_MAX};
 
 use crate::harness;
 use crate::harness::history::History;
-use crate::harness::{Cluster, check_cluster, linearizable_readers, run, wait_for, writer};
+use crate::harness::secure::{self, Keys};
+use crate::harness::{
+    Cluster, check_cluster, linearizable_readers, run, scratch_dir, wait_for, writer,
+};
 
 #[derive(Clone, Copy)]
 enum Version {
@@ -100,6 +103,40 @@ fn upgrade_is_taken_back_and_then_finalized_under_load() {
     let from = client.append(&[&record]).expect("a quorum runs").first.to_string();
     let read = old_program().args(["read", "--from", &from, "--target", &targets]).output();
     assert!(String::from_utf8_lossy(&read.expect("it runs").stdout).contains(&record));
+}
+
+#[test]
+#[ignore = "needs the old program that tools/upgrade/run builds"]
+fn a_secured_cluster_records_its_token_requirement_and_can_still_go_back() {
+    let help = old_program().args(["serve", "--help"]).output().expect("it runs");
+    if !String::from_utf8_lossy(&help.stdout).contains("--root-token-file") {
+        // That release had no secured clusters.
+        return;
+    }
+    let folder = scratch_dir();
+    secure::choose(Some(&Keys::make(folder.path().join("keys"), "test", 3)));
+    let mut cluster = Cluster::blank(3);
+    (0..3).for_each(|index| restart(&mut cluster, index, Old));
+    cluster.found();
+    cluster.wait_until_equal();
+    let (history, stop) = (Arc::new(History::default()), Arc::new(AtomicBool::new(false)));
+    let writing = writer(0, cluster.client(), history.clone(), stop.clone());
+
+    (0..3).for_each(|index| roll(&mut cluster, index, New));
+    wait_for("the requirement is recorded", || {
+        cluster.nodes.iter().try_for_each(|node| (node.status()?.epoch == 1).then_some(()))
+    });
+    for version in [Old, New] {
+        (0..3).for_each(|index| roll(&mut cluster, index, version));
+    }
+    stop.store(true, Ordering::Relaxed);
+    writing.join().expect("it appends");
+    check_cluster(&cluster, &history);
+
+    cluster.kill_node(0);
+    secure::choose(None);
+    cluster.start_node(0);
+    assert_eq!(cluster.nodes[0].wait().code(), Some(2), "{}", cluster.nodes[0].log());
 }
 
 #[test]
