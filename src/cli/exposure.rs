@@ -3,9 +3,11 @@
 use std::net::SocketAddr;
 
 use clap::Args;
-use loggos_tls::{Protection, is_insecure_by_environment};
+use loggos_security::Credentials;
+use loggos_tls::{INSECURE_VARIABLE, Protection, is_insecure_by_environment};
 use tracing::warn;
 
+use super::admin::members::HostPort;
 use super::error::CliError;
 
 /// The flag of every command that listens.
@@ -41,6 +43,26 @@ impl InsecureArgs {
             Ok(()) => {}
         }
         Ok(())
+    }
+
+    /// Fails if a token would travel to another host in plain text. A node that requires TLS could
+    /// only refuse it after it has crossed the network.
+    pub(crate) fn check_token_route(
+        self,
+        credentials: &Credentials,
+        targets: &[HostPort],
+    ) -> Result<(), CliError> {
+        let is_plain = credentials.token.is_some() && credentials.certificates.is_none();
+        let is_remote = |target: &&HostPort| {
+            target.literal().map_or(target.host() != "localhost", |at| !is_loopback(&at))
+        };
+        match targets.iter().find(is_remote).filter(|_| is_plain && !self.is_set()) {
+            None => Ok(()),
+            Some(target) => Err(CliError::usage(format!(
+                "the access token would go to {target} in plain text: use --tls-ca, or set \
+                 {INSECURE_VARIABLE}=1"
+            ))),
+        }
     }
 }
 

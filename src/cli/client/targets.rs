@@ -16,6 +16,7 @@ use loggos_client::{ClientError, ClientOptions, LogStatus, MemberRole, NodeStatu
 use crate::cli::admin::members::HostPort;
 use crate::cli::args::{LogNameArgs, SpaceArgs, TARGET_DEFAULT, TargetArgs};
 use crate::cli::error::CliError;
+use crate::cli::exposure::InsecureArgs;
 
 const QUIET_WAIT: Duration = Duration::from_millis(300);
 
@@ -71,7 +72,9 @@ pub(crate) fn connect_with(
 
 /// Builds the client options from the flags, and checks that a target resolves.
 fn options_of(args: &TargetArgs) -> Result<ClientOptions, CliError> {
-    let options = args.credentials.load()?.client_options();
+    let credentials = args.credentials.load()?;
+    InsecureArgs::default().check_token_route(&credentials, &args.target)?;
+    let options = credentials.client_options();
     look_up(&args.target, args.timeout)?;
     Ok(ClientOptions { operation_timeout: args.timeout, ..options })
 }

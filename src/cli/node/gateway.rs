@@ -84,6 +84,7 @@ pub(crate) fn run(args: &GatewayArgs) -> Result<(), CliError> {
     let addresses = GatewayAddresses::new(args.http.clone(), args.etcd.clone());
     let (flags, remedy) = ((args.require_auth, args.insecure), "use --tls-cert and --token-file");
     check_exposure(exposed(&addresses, &args.kafka)?, has, flags, remedy)?;
+    args.insecure.check_token_route(&credentials, &args.target)?;
     look_up(&args.target, LOOK_UP_MAX)?;
     let options = GatewayOptions {
         targets: args.target.iter().map(ToString::to_string).collect(),

@@ -24,6 +24,7 @@ use crate::cli::args::{BenchArgs, BenchRole};
 use crate::cli::client::confirm;
 use crate::cli::client::targets::unreachable_targets;
 use crate::cli::error::CliError;
+use crate::cli::exposure::InsecureArgs;
 use crate::cli::node::backend;
 use crate::cli::node::doctor::BASELINE_TIME;
 use crate::cli::output::Output;
@@ -128,6 +129,7 @@ fn measure_cluster(
         Target::Null(_) => Credentials::default(),
         Target::Elsewhere(_) => args.credentials.load()?,
     };
+    InsecureArgs::default().check_token_route(&credentials, &args.target)?;
     let client = knows_nodes.then(|| connect(&target.addresses(), &credentials)).transpose()?;
     if let Some(client) = client.as_ref().filter(|_| !args.yes && reports.is_empty()) {
         spare_used_log(client, &workloads[0])?;

@@ -56,6 +56,7 @@ fn the_readme_makes_a_closed_cluster_that_a_fourth_host_joins() {
             refused 'only TLS' loggos read --target 10.0.0.$n
             refused 'access token' loggos read --target 10.0.0.$n --tls-ca orders/ca.pem
         done
+        refused 'in plain text' loggos read --target 10.0.0.1 --token-file orders/root.token
         refused --tier-dir loggos cluster set --profile orders --tier "file://$PWD/chosen"
         [ ! -e chosen ]
         [ -z "$(find 10.* -name ca.key)" ]"#

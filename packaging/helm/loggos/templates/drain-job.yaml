@@ -53,6 +53,9 @@ spec:
               done
           env:
             - { name: LOGGOS_TARGET, value: {{ include "loggos.targets" . | quote }} }
+            {{- if .Values.insecure }}
+            - { name: LOGGOS_INSECURE, value: "1" }
+            {{- end }}
             {{- if .Values.tlsSecret }}
             - { name: LOGGOS_TLS_CA, value: /tls/ca.pem }
             # For nodes that run with --tls-verify-clients.
