@@ -39,6 +39,9 @@ pub(crate) struct ExportArgs {
     /// Copy to a running, empty etcd, which gives the keys new revisions
     #[arg(id = "endpoint", long = "to-etcd", value_name = "ENDPOINT")]
     pub to_etcd: Option<String>,
+    /// Accept that fencing tokens start over in etcd
+    #[arg(long, requires = "endpoint")]
+    pub without_revisions: bool,
     /// How to connect to etcd.
     #[command(flatten)]
     pub etcd: EtcdArgs,

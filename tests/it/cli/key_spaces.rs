@@ -21,6 +21,7 @@ fn an_export_comes_back_exactly_or_not_at_all() {
     assert_eq!(run(&format!("export {file}")).unwrap(), "8\n");
     fails(&format!("export {file}"), "exists already");
     fails(&format!("import {file}"), "not empty");
+    fails(&format!("export --to-etcd {}", cluster.targets()), "add --without-revisions");
     fails("import /dev/zero", "not a complete Loggos snapshot");
 
     let (text, import) = (fs::read_to_string(&file).unwrap(), format!("import {file} --space b"));

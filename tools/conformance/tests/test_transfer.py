@@ -32,7 +32,7 @@ def test_keys_keep_their_revisions_and_can_go_back():
         etcdctl = ["etcdctl", "--endpoints", back.urls[0]]
         for line in ("user add root:pass", "user grant-role root root", "auth enable"):
             run(*etcdctl, *line.split())
-        command = ["kv", "export", "--to-etcd", back.endpoints[0], "--etcd-user=root:pass"]
+        command = ["kv", "export", "--without-revisions", "--to-etcd", back.endpoints[0], "--etcd-user=root:pass"]
         assert "user name is empty" in loggos.run(*command[:-1], check=False).stderr
         loggos.run(*command)
         assert "must be empty" in loggos.run(*command, check=False).stderr

@@ -10,6 +10,7 @@ use loggos_gateway::key_export::{Encoder, Entry, Source};
 
 use super::etcd;
 use crate::cli::args::ExportArgs;
+use crate::cli::client::confirm;
 use crate::cli::error::CliError;
 use crate::cli::output::Output;
 
@@ -20,6 +21,8 @@ pub(super) async fn run(
 ) -> Result<(), CliError> {
     let mut source = Source::open(space).await?;
     if let Some(endpoints) = &args.to_etcd {
+        let loss = "etcd gives the keys new revisions, so fencing tokens start over";
+        confirm::require(loss, "--without-revisions", args.without_revisions)?;
         to_etcd(&mut source, etcd::connect(endpoints, &args.etcd, args.at.target.timeout).await?)
             .await?;
     } else if let Some(file) = args.file.as_deref().filter(|file| *file != Path::new("-")) {
