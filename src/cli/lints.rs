@@ -1,6 +1,6 @@
 //! Finds arguments that are valid, but have no effect or are probably not read as the user meant.
 //!
-//! A slip that would make the command do something else than intended is refused. The other findings
+//! A slip that would make the command do something unintended is refused. The other findings
 //! are warnings, because scripts often pass the same flags and variables to several commands.
 
 use std::net::IpAddr;

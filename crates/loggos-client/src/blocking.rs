@@ -137,7 +137,7 @@ impl Client {
         Client { client: self.client.of_log(log), runtime: self.runtime.clone() }
     }
 
-    /// See [`crate::Client::with_lost_records`].
+    /// The blocking version of [`crate::Client::with_lost_records`].
     #[must_use]
     pub fn with_lost_records(self) -> Client {
         Client { client: self.client.with_lost_records(), ..self }

@@ -133,7 +133,7 @@ pub(crate) struct AppendArgs {
     pub headers: Vec<(String, String)>,
     /// Give each record this client timestamp, in milliseconds since 1970. One that looks like
     /// another unit needs the suffix `ms` [default: none; only the arrival time is stored]
-    #[arg(long, value_name = "MS", value_parser = |text: &str| text.trim_end_matches("ms").parse::<u64>())]
+    #[arg(long, value_name = "MS", value_parser = timestamp_ms)]
     pub timestamp: Option<u64>,
     /// Compress the records on the network and on disk: none, lz4 or zstd.
     /// The first use raises the cluster's feature level to at least 3
@@ -153,6 +153,10 @@ impl AppendArgs {
         let headers: Headers = key.chain(headers).collect();
         NewRecord { headers, client_timestamp_ms: self.timestamp, ..NewRecord::default() }
     }
+}
+
+fn timestamp_ms(text: &str) -> Result<u64, std::num::ParseIntError> {
+    text.strip_suffix("ms").unwrap_or(text).parse()
 }
 
 fn header(text: &str) -> Result<(String, String), String> {

@@ -1,5 +1,5 @@
-//! A slip that would erase data is refused in scripts, over HTTP and in the library, and a person at
-//! a terminal is asked. A flag states the intent.
+//! A slip that would erase data is refused in scripts, over HTTP and in the library, and a person
+//! at a terminal is asked. A flag states the intent.
 
 use std::io::Write;
 use std::process::{Command, Output, Stdio};

@@ -15,7 +15,7 @@ use crate::network::session::Operation;
 /// notice a wrong unit in time.
 const NOTICE_S: u64 = 3600;
 
-/// # Deleting records
+/// # Deleting records by trims and retention
 impl Client {
     /// Drops the log's records below `before`. Returns the position of the oldest retained record,
     /// or the tail if there is none. This position never decreases, so it exceeds `before` if the

@@ -19,7 +19,7 @@ trait ReadResult: Sized {
     /// Returns the records, and the position of the first one if there are any.
     fn of(reply: Reply) -> Result<(Option<Position>, Self), Reply>;
 
-    /// See [`RecordBatch::first_lost`].
+    /// Only a [`RecordBatch`] is checked for lost records.
     fn first_lost(&self) -> Option<(Position, u32)> {
         None
     }

@@ -119,7 +119,7 @@ impl KeySpace {
         Ok(counts.sum())
     }
 
-    /// Deletes keys like [`KeySpace::delete`], but refuses every range that starts at the empty key.
+    /// Deletes keys like [`KeySpace::delete`], but refuses any range from the empty key.
     pub async fn delete_strict(&self, keys: KeyRange) -> Result<u64, KvError> {
         if keys.start.is_empty() {
             return Err(Rejection::EmptyKey.into());
