@@ -5,6 +5,8 @@ pub(crate) mod block_headers;
 #[cfg(feature = "tokio")]
 pub(crate) mod callers;
 #[cfg(feature = "tokio")]
+pub(crate) mod chain;
+#[cfg(feature = "tokio")]
 pub(crate) mod driver;
 #[cfg(feature = "tokio")]
 pub(crate) mod inbox;

@@ -24,6 +24,7 @@ use loggos_protocol::{
 use crate::appending::appends::AppendRequest;
 use crate::appending::block_headers::BlockHeaders;
 use crate::appending::callers::{Job, QueuedAppend};
+use crate::appending::chain::AppendChain;
 use crate::appending::driver::SESSION_CLOSE_MAX;
 use crate::error::{AppendError, ClientError, ProduceError};
 use crate::idle_ids::IdleIds;
@@ -115,6 +116,7 @@ pub struct Client {
     log: LogId,
     /// How long an append may wait behind others that succeed. Zero adds nothing to its timeout.
     queue_timeout_ms: u32,
+    chain: Option<AppendChain>,
     /// Whether reads return the placeholders of lost records.
     accepts_lost: bool,
 }
@@ -243,7 +245,13 @@ impl Client {
             idle_ids: IdleIds::default(),
             draws: AtomicU64::new(0),
         };
-        Client { inner: Arc::new(inner), log: LogId(0), queue_timeout_ms: 0, accepts_lost: false }
+        Client {
+            inner: Arc::new(inner),
+            log: LogId(0),
+            queue_timeout_ms: 0,
+            chain: None,
+            accepts_lost: false,
+        }
     }
 
     /// Closes the client's session, so that the cluster need not keep it until it times out. Waits
@@ -516,6 +524,13 @@ impl Client {
         }
     }
 
+    /// Links the appends of this handle with the others of `chain`. They must use sessions.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn in_chain(self, chain: Option<AppendChain>) -> Client {
+        Client { chain, ..self }
+    }
+
     /// Gives up the order between different logs, for this client and its clones. Small appends to
     /// a quiet log can then pass bulk data for other logs, on a second connection to the group.
     /// This suits a client that serves independent writers. Call it before the first append.
@@ -578,7 +593,8 @@ impl Client {
         let (deadline, (reply, answer)) = (self.deadline(), oneshot::channel());
         let queue_deadline = (self.queue_timeout_ms > 0)
             .then(|| Instant::now() + Duration::from_millis(self.queue_timeout_ms.into()));
-        let job = Job { ask, headers, deadline, queue_deadline, mark: 0, reply };
+        let chain = self.chain.clone();
+        let job = Job { ask, headers, deadline, queue_deadline, chain, mark: 0, reply };
         let why = match self.end().send(&self.inner, job, has_session).await {
             Ok(()) => return QueuedAppend(answer),
             Err(error) => error.to_string(),

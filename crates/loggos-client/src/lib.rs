@@ -118,6 +118,9 @@ pub use admin::replicas::ReplicaConnection;
 #[cfg(feature = "tokio")]
 pub use appending::callers::QueuedAppend;
 #[cfg(feature = "tokio")]
+#[doc(hidden)]
+pub use appending::chain::AppendChain;
+#[cfg(feature = "tokio")]
 pub use client::{Appended, Client};
 #[cfg(feature = "tls")]
 pub use loggos_tls::{Certificates, TlsError, TlsFiles};

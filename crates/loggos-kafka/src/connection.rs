@@ -25,6 +25,7 @@ use std::time::Duration;
 use backlog::Backlog;
 use frames::{Closed, FrameReader};
 use futures_util::FutureExt;
+use loggos_client::AppendChain;
 use loggos_gateway_common::credentials::Validity;
 use loggos_gateway_common::metrics::METRICS;
 use loggos_gateway_common::pauses::SETTLING_TIME;
@@ -112,6 +113,7 @@ async fn run(
         rotation,
         checked_at,
         backlog,
+        chain: AppendChain::default(),
         probed_for,
     };
     let receive = async {
@@ -145,6 +147,9 @@ struct Connection {
     /// When the caller's token was last found valid.
     checked_at: Option<Instant>,
     backlog: Backlog,
+    /// Links the batches without sequence numbers. Once one of them has timed out, a later request
+    /// cannot be told from its retry, so the client has to resend them all on a new connection.
+    chain: AppendChain,
     /// Identifies the last process pause that needs no probe, because the connection was opened or
     /// probed after it.
     probed_for: Option<Instant>,
@@ -227,7 +232,7 @@ impl Connection {
         let (produce, out) = (Produce::decode(&mut request.body)?, request.response());
         let (wants_response, bytes) = (produce.wants_response, produce.bytes());
         if wants_response {
-            if let Err(closed) = self.backlog.check(began_at, produce.timeout) {
+            if let Err(closed) = self.check_order(began_at, produce.timeout) {
                 // Let the responses reach the client first. Closing a socket with unread requests
                 // resets it, which can discard them.
                 self.responses.drained().await;
@@ -240,8 +245,8 @@ impl Connection {
             self.probe_after_pause().await;
         }
         let turn = self.responses.take_turn(produce.batch_count()).await;
-        let refused = &mut self.backlog.refused;
-        let start = produce.start(&self.caller, &mut self.first_batches, refused, received_at);
+        let order = (&mut self.backlog.refused, &self.chain);
+        let start = produce.start(&self.caller, &mut self.first_batches, order, received_at);
         let mut started = tokio::select! {
             biased;
             () = self.reader.closed(), if wants_response => return Err(Closed::Disconnected),
@@ -265,6 +270,14 @@ impl Connection {
         // memory while it waits.
         throttle.wait_until_paid().await;
         Ok(())
+    }
+
+    /// Fails if only a new connection can keep the client's batches in order.
+    fn check_order(&self, now: Instant, timeout: Duration) -> Result<(), Closed> {
+        if self.chain.is_broken() {
+            return Err(Closed::because("a batch has timed out, so it must resend its later ones"));
+        }
+        self.backlog.check(now, timeout)
     }
 
     fn forget_drained_backlog(&mut self) {

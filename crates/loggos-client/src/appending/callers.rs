@@ -13,9 +13,10 @@ use loggos_protocol::{ErrorCode, FenceToken, LogId, Position};
 
 use crate::appending::appends::{AppendQueue, AppendRequest};
 use crate::appending::block_headers::BlockHeaders;
+use crate::appending::chain::AppendChain;
 use crate::appending::lanes::Mark;
 use crate::appending::runs::{AppendShape, Run, RunOffset, RunPlanner, SpanningRun};
-use crate::error::{AppendError, ProduceError};
+use crate::error::{AppendError, ClientError, ProduceError};
 
 /// The position of an append's first record, or the reason the append failed.
 pub(crate) type AppendResult = Result<Position, ProduceError>;
@@ -55,6 +56,7 @@ pub(crate) struct Job {
     pub(crate) deadline: Instant,
     /// Until this time, each success of an earlier append restarts this one's timeout.
     pub(crate) queue_deadline: Option<Instant>,
+    pub(crate) chain: Option<AppendChain>,
     pub(crate) mark: Mark,
     pub(crate) reply: oneshot::Sender<AppendResult>,
 }
@@ -114,6 +116,8 @@ pub(crate) struct Callers {
     /// The lane mark of the run's last append.
     pub(crate) mark: Mark,
     pub(crate) queued: Option<Queued>,
+    /// The chain of all of the run's appends.
+    pub(crate) chain: Option<AppendChain>,
 }
 
 impl Callers {
@@ -127,16 +131,16 @@ impl Callers {
     ) -> Option<(Callers, AppendRequest)> {
         let mut run = planner.begin(backlog.front()?.shape());
         let (guard, mut request) = (backlog[0].headers.guard, backlog[0].ask.clone());
-        let joins = |job: &&Job| {
-            job.headers.guard == guard && !job.has_expired(now) && run.try_add(job.shape())
-        };
+        let chain = backlog[0].chain.clone();
+        let may_join = |job: &Job| job.chain == chain && !job.has_expired(now);
+        let joins =
+            |job: &&Job| job.headers.guard == guard && may_join(job) && run.try_add(job.shape());
         let count = 1 + backlog.iter().skip(1).take_while(joins).count();
         let changes_log = backlog.get(count).is_some_and(|next| next.ask.log != request.log);
         if let Some(spanning) = spanning.filter(|_| changes_log) {
             spanning.clear();
-            let plain = backlog
-                .iter()
-                .take_while(|job| job.headers == BlockHeaders::NONE && !job.has_expired(now));
+            let plain =
+                backlog.iter().take_while(|job| job.headers == BlockHeaders::NONE && may_join(job));
             let places =
                 Vec::from_iter(plain.map_while(|job| spanning.try_add(planner, job.shape())));
             if places.len() > count {
@@ -147,7 +151,7 @@ impl Callers {
                     RecordSizes::Parts(spanning.size_tests()),
                 );
                 request.records = callers.records();
-                return Some((Callers { parts: spanning.parts(), ..callers }, request));
+                return Some((Callers { parts: spanning.parts(), chain, ..callers }, request));
             }
         }
         if count > 1 {
@@ -158,7 +162,7 @@ impl Callers {
         let jobs = backlog.drain(..count).map(|job| (job, RunOffset::default()));
         let mut callers = Callers::of(jobs, RecordSizes::Run(run));
         callers.place_in_order();
-        request.records = callers.records();
+        (request.records, callers.chain) = (callers.records(), chain);
         Some((callers, request))
     }
 
@@ -169,7 +173,7 @@ impl Callers {
                 last = mark;
                 Caller { place, records: ask.records, bytes: ask.block.len(), deadline, reply }
             }));
-        Callers { waiting, lesson, parts: 0, mark: last, queued: None }
+        Callers { waiting, lesson, parts: 0, mark: last, queued: None, chain: None }
     }
 
     fn records(&self) -> u32 {
@@ -282,13 +286,34 @@ pub(crate) fn fail_oldest(
     let Some((callers, request)) = queue.oldest_mut() else { return };
     let late = callers.waiting.iter().take_while(|caller| Some(caller.deadline) <= until).count();
     let failed = Vec::from_iter(callers.waiting.drain(..late.max(1)));
-    let error = ProduceError::from(error(request.is_some()));
+    let (error, chain) = (ProduceError::from(error(request.is_some())), callers.chain.clone());
     if callers.waiting.is_empty() {
         queue.give_up_oldest();
     } else if let Some(request) = request {
         callers.rebuild(request);
     }
+    if let Some(chain) = chain {
+        fail_chain(queue, &chain);
+    }
     failed.into_iter().for_each(|caller| _ = caller.reply.send(Err(error.clone())));
+}
+
+/// Breaks a chain whose oldest append has failed, and fails its other appends in `queue`.
+#[cold]
+pub(crate) fn fail_chain(queue: &mut AppendQueue<Callers>, chain: &AppendChain) {
+    chain.set_broken();
+    queue.retain(|callers, request| {
+        if callers.chain.as_ref() != Some(chain) {
+            return true;
+        }
+        let why = "an earlier append of this writer has failed".to_owned();
+        let error = ProduceError::from(match request {
+            Some(_) => AppendError::Unavailable(ClientError::Unavailable { why }),
+            None => AppendError::OutcomeUnknown { why },
+        });
+        callers.waiting.drain(..).for_each(|caller| _ = caller.reply.send(Err(error.clone())));
+        false
+    });
 }
 
 #[cfg(test)]
@@ -318,7 +343,8 @@ mod tests {
             let (log, records, block) = (LogId(*log), letters.len() as u32, block(letters).into());
             let ask = AppendRequest { log, if_tail: None, fence: None, records, block };
             let (headers, deadline) = (BlockHeaders::NONE, Instant::now() + TIMEOUT);
-            (Job { ask, headers, deadline, queue_deadline: None, mark: 0, reply }, answer)
+            let (queue_deadline, chain) = (None, None);
+            (Job { ask, headers, deadline, queue_deadline, chain, mark: 0, reply }, answer)
         };
         appends.iter().map(job).unzip()
     }
@@ -433,6 +459,25 @@ mod tests {
             queue.on_connection_lost();
             answers.pop();
         }
+    }
+
+    #[test]
+    fn timeout_fails_the_rest_of_its_chain_and_nothing_else() {
+        let (mut backlog, answers) = backlog_of(&[(0, "a"), (0, "b"), (0, "c")]);
+        let chain = AppendChain::default();
+        [0, 2].into_iter().for_each(|at| backlog[at].chain = Some(chain.clone()));
+        let mut queue = AppendQueue::new(SessionConfig { timeout_ms: 1000, window: 4, nonce: 0 });
+        while !backlog.is_empty() {
+            let (callers, request) = take_run(&mut backlog);
+            queue.push(callers, request);
+        }
+        time_out(&mut queue, true);
+        assert!(chain.is_broken() && queue.count() == 1);
+        queue.next_to_send();
+        queue.on_session(Some(SessionId(1)));
+        expect_sent(&mut queue, "b");
+        answer(&mut queue, AppendReply::Appended { first: Position(10), records: 1 });
+        assert_eq!(positions(answers), [None, Some(10), None]);
     }
 
     #[test]

@@ -20,6 +20,7 @@ use loggos_protocol::{ErrorCode, NodeId, Position, ProducerRejection, SessionCon
 
 use crate::appending::appends::{AppendQueue, AppendReply, ToSend, Verdict};
 use crate::appending::callers::{self, Callers, Job, Queued};
+use crate::appending::chain::AppendChain;
 use crate::appending::inbox;
 use crate::appending::lanes::{SecondConnection, Settled};
 use crate::appending::runs::RunPlanner;
@@ -441,8 +442,12 @@ impl Driver {
                         self.backoff.reset();
                         self.redirected = false;
                         if let Some(callers) = tag {
-                            if result.is_ok() {
-                                self.on_appended(&callers, results);
+                            match &result {
+                                Ok(_) => self.on_appended(&callers, results),
+                                Err(AppendError::OutcomeUnknown { .. }) => {
+                                    self.fail_chain(&callers)
+                                }
+                                Err(_) => {}
                             }
                             let result = result.map_err(|error| produce_error(error, &answer));
                             callers.finish(&result, results);
@@ -488,9 +493,14 @@ impl Driver {
     fn fail_unknown_outcomes(&mut self) {
         while let Some((tag, error)) = self.queue.take_doubtful() {
             if let Some(callers) = tag {
+                self.fail_chain(&callers);
                 callers.finish(&Err(error.into()), &[]);
             }
         }
+    }
+
+    fn fail_chain(&mut self, failed: &Callers) {
+        failed.chain.iter().for_each(|chain| callers::fail_chain(&mut self.queue, chain));
     }
 
     /// Fails the appends whose deadlines have passed.
@@ -503,8 +513,8 @@ impl Driver {
         self.fail_backlog_before(now, now);
     }
 
-    /// Fails the appends in the backlog whose deadlines are at or before `until`. Before its
-    /// `queue_deadline`, an append's timeout counts from the last success.
+    /// Fails the appends in the backlog whose deadlines are at or before `until`, or whose chain is
+    /// broken. Before its `queue_deadline`, an append's timeout counts from the last success.
     fn fail_backlog_before(&mut self, until: Instant, now: Instant) {
         while let Some(job) = self.backlog.front_mut() {
             if job.queue_deadline.is_some_and(|end| now < end)
@@ -512,10 +522,11 @@ impl Driver {
             {
                 job.deadline = job.deadline.max(succeeded_at + self.link.options.operation_timeout);
             }
-            if job.deadline > until {
+            if job.deadline > until && !job.chain.as_ref().is_some_and(AppendChain::is_broken) {
                 return;
             }
             let Some(job) = self.backlog.pop_front() else { return };
+            job.chain.iter().for_each(AppendChain::set_broken);
             let why = format!("too many queued appends: {}", self.last_failure);
             let error = AppendError::Unavailable(ClientError::Unavailable { why });
             // The caller may have dropped its future.

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use loggos_client::AppendChain;
 use loggos_protocol::transaction::GroupSet;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout_at};
@@ -60,7 +61,11 @@ struct Appended {
 
 /// The task that awaits one append. It keeps running if the client disconnects, as a producer with
 /// `acks=0` may do.
-type Appending = JoinHandle<Result<Appended, Failure>>;
+struct Appending {
+    task: JoinHandle<Result<Appended, Failure>>,
+    /// Whether the batch relies on its connection's chain to stay in order.
+    is_chained: bool,
+}
 
 impl Produce {
     pub(crate) fn decode(input: &mut Reader) -> Decoded<Produce> {
@@ -107,12 +112,13 @@ impl Produce {
         logs.map(|log| log.group()).collect()
     }
 
-    /// Queues the batches in order. After an error, the connection must be closed.
+    /// Queues the batches in order. After an error, the connection must be closed. `chain` links
+    /// the connection's batches that may be retried but have no sequence numbers.
     pub(crate) async fn start(
         self,
         caller: &Caller,
         first_batches: &mut FirstBatches,
-        refused: &mut RefusedPartitions,
+        (refused, chain): (&mut RefusedPartitions, &AppendChain),
         received_at: Instant,
     ) -> Result<StartedProduce, Failure> {
         let began_at = Instant::now();
@@ -124,6 +130,7 @@ impl Produce {
             received_at: self.wants_response.then_some(received_at),
             quota_deadline: self.wants_response.then_some(queue_deadline),
             queue_deadline,
+            chain: self.wants_response.then_some(chain),
             throttle: Throttle::default(),
             is_stale: false,
             wants_replicas: self.wants_replicas,
@@ -153,7 +160,7 @@ impl Produce {
                 // Block the partition only for non-idempotent producers. Sequence numbers already
                 // keep idempotent batches in order.
                 let is_retried = self.wants_response && producer.is_none();
-                if is_retried && Code::of(&appending) == Code::NotLeaderOrFollower {
+                if is_retried && is_refusal(&appending) {
                     refused.entry(name.clone()).or_default().insert(index);
                 }
                 started.push((index, appending));
@@ -191,7 +198,7 @@ impl StartedProduce {
     /// Whether a batch was refused before it was queued, and must be sent again.
     pub(crate) fn has_refusal(&self) -> bool {
         let mut batches = self.topics.iter().flat_map(|(_, partitions)| partitions);
-        batches.any(|(_, appending)| Code::of(appending) == Code::NotLeaderOrFollower)
+        batches.any(|(_, appending)| is_refusal(appending))
     }
 
     /// Waits for all appends and writes the response. Returns whether any batch failed with
@@ -268,11 +275,19 @@ fn current_leader(app: &App, topic: &str, index: i32) -> Option<(Broker, i32)> {
     (named.id == claim.broker).then_some((named, topic.leader_epoch(claim.epoch)))
 }
 
+/// Whether a batch was turned away for a reason that may have passed when the next one arrives.
+fn is_refusal(appending: &Result<Appending, Failure>) -> bool {
+    matches!(Code::of(appending), Code::NotLeaderOrFollower | Code::NotEnoughReplicas)
+}
+
+/// A chained batch is awaited beyond the `deadline`, until the cluster's client gives up on it.
+/// Otherwise it and its successors could still succeed, and its retry would land behind them.
 async fn outcome(
     appending: Result<Appending, Failure>,
     deadline: Instant,
 ) -> Result<Appended, Failure> {
-    match timeout_at(deadline, appending?).await {
+    let Appending { task, is_chained } = appending?;
+    match if is_chained { Ok(task.await) } else { timeout_at(deadline, task).await } {
         Ok(Ok(outcome)) => outcome,
         _ => Err(Code::RequestTimedOut.because("the batch is not yet known to be durable")),
     }

@@ -41,8 +41,7 @@ fn check_throttling(cluster: &Cluster, broker: &str) {
     assert!(throttle_ms >= 1000, "the request behind it has waited longer than {throttle_ms} ms");
     let (client, refused) = (cluster.client(), Code::NotLeaderOrFollower.into());
     assert!(codes.contains(&0) && codes.contains(&refused), "{codes:?}");
-    kafka.receive().unwrap();
-    assert_eq!(kafka.produced(), Err(refused), "a later batch must not overtake a refused one");
+    assert!(kafka.receive().is_none(), "a later batch must not overtake a refused one");
     for (index, code) in codes.into_iter().enumerate() {
         let log = client.find_log(&format!("kafka/t/{index}"), ReadLevel::ReadIndex).unwrap();
         assert!([(0, 1), (refused, 0)].contains(&(code, log.unwrap().tail)), "{index}: {code}");

@@ -4,7 +4,7 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, UNIX_EPOCH};
 
 use futures_util::future::Either;
-use loggos_client::{Action, AppendError, ClientError, GroupId, ProduceError};
+use loggos_client::{Action, AppendChain, AppendError, ClientError, GroupId, ProduceError};
 use loggos_gateway_common::metrics::METRICS;
 use loggos_protocol::kafka::StoredBatch;
 use loggos_protocol::kafka::fields::Codec;
@@ -43,9 +43,10 @@ pub(super) struct Appender<'a> {
     /// Batches that are still waiting for their quota at this time are refused, before the client
     /// times out.
     pub quota_deadline: Option<Instant>,
-    /// A queued batch waits this long for a slow cluster. If it failed sooner, the batches behind
-    /// it could still succeed, and overtake its retry.
+    /// A queued batch waits this long for a slow cluster.
     pub queue_deadline: Instant,
+    /// Keeps batches without sequence numbers from overtaking one that the client must retry.
+    pub chain: Option<&'a AppendChain>,
     pub throttle: Throttle,
     pub is_stale: bool,
     /// The request has `acks=all`.
@@ -214,7 +215,9 @@ impl Appender<'_> {
                 Code::NotEnoughReplicas.because("fewer replicas than min.insync.replicas are up")
             );
         }
-        let turns = self.pace(account, log.group()).await?;
+        let chain = self.chain.filter(|_| producer.is_none());
+        let turns = self.pace(account, log.group()).await;
+        let turns = turns.inspect_err(|_| chain.into_iter().for_each(AppendChain::set_broken))?;
         let may_grow = topics::encoding(&topic).is_some_and(|of| of.codec != batch.codec());
         let expected_bytes = if may_grow { limit } else { size };
         let mut memory = account
@@ -246,9 +249,8 @@ impl Appender<'_> {
             self.throttle.throttled_until = self.throttle.throttled_until.max(throttled_until);
         }
         let queue_timeout = self.queue_deadline.saturating_duration_since(Instant::now());
-        let (client, records) =
-            (client.of_log(log).with_queue_timeout(queue_timeout), block.records);
-        let (bytes, options) = (block.bytes.into(), block.conditions);
+        let client = client.of_log(log).with_queue_timeout(queue_timeout).in_chain(chain.cloned());
+        let (bytes, records, options) = (block.bytes.into(), block.records, block.conditions);
         let queued = match permit {
             Some(permit) => {
                 Either::Left(permit.queue(client, (bytes, records), options, producer).await)
@@ -258,7 +260,7 @@ impl Appender<'_> {
             ),
         };
         let (app, highest_ms) = (app.clone(), block.highest_ms);
-        Ok(tokio::spawn(async move {
+        let task = tokio::spawn(async move {
             let outcome = queued.await;
             drop(memory);
             // Release the producer's later batches if the outcome shows that the log now tracks its
@@ -274,7 +276,8 @@ impl Appender<'_> {
             app.time_bounds.note(log, offset as u64, records, highest_ms);
             METRICS.produced_records.inc_by(records.into());
             Ok(Appended { offset, append_time_ms })
-        }))
+        });
+        Ok(Appending { task, is_chained: chain.is_some() })
     }
 }
 
