@@ -4,6 +4,7 @@
 //! gateway at that log's leader is its coordinator. Apart from [`report`] and [`rewind_offsets`],
 //! the public items exist for the simulator.
 
+mod adoption;
 mod claim;
 mod consumer_messages;
 mod consumers;

@@ -1,6 +1,7 @@
 //! Reads the catalog of topics, and finds the logs behind their partitions.
 
 mod divergence;
+mod epochs;
 mod topic;
 
 use std::collections::BTreeMap;

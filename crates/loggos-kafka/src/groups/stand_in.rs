@@ -11,8 +11,8 @@ use loggos_gateway_common::restore_marker::require_no_restore;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
+use super::adoption::adoption;
 use super::driver::{JOBS_MAX, Job, Ownership, answer_from};
-use super::rewind::adoption;
 use super::settings::Settings;
 use crate::error::Code;
 

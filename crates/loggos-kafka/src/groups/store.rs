@@ -15,7 +15,7 @@ use loggos_protocol::APPEND_RECORDS_MAX;
 use loggos_protocol::transaction::Outcomes;
 use tokio::time::Instant;
 
-use super::rewind::adoption;
+use super::adoption::adoption;
 use super::settings::Settings;
 use super::step::Proposal;
 

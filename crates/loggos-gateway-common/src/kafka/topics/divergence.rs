@@ -1,29 +1,16 @@
-//! Remembers where a topic's offsets began to be reused, so that consumers can find out (KIP-320).
-//!
-//! A restore or a recovery can shorten a partition, and a topic that is created again starts over.
-//! Each raises the topic's *base epoch*, which consumers get as the leader epoch of every record.
-//! A consumer later presents that epoch, and learns up to which offset its records still stand.
+//! An occasion on which a topic's offsets began to be reused, as the catalog stores it.
 
 use serde::{Deserialize, Serialize};
-
-use super::Topic;
-
-/// Base epochs follow the clock, so a lower epoch is made up, or was copied from Apache Kafka with
-/// a committed offset. It says nothing about the topic's records.
-const CLOCK_EPOCH_MIN: i32 = 1 << 20;
-const DIVERGENCES_MAX: usize = 16;
-/// With this many offsets, the topic's entry still fits into a record.
-const ENDS_MAX: usize = 20_000;
 
 /// The creation of a topic, or a restore or recovery that it has gone through.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Divergence {
     /// The id of the cluster in which the topic went on. A creation has none.
-    cluster: Option<u128>,
+    pub(super) cluster: Option<u128>,
     /// The base epoch from then on.
-    epoch: i32,
+    pub(super) epoch: i32,
     /// The end of each partition at the time.
-    ends: Vec<u64>,
+    pub(super) ends: Vec<u64>,
 }
 
 impl Divergence {
@@ -37,62 +24,7 @@ impl Divergence {
         usize::try_from(index).ok().and_then(|at| self.ends.get(at)).copied().unwrap_or(0)
     }
 
-    fn is_creation(&self) -> bool {
+    pub(super) fn is_creation(&self) -> bool {
         self.cluster.is_none()
-    }
-}
-
-impl Topic {
-    /// The leader epoch of every record.
-    pub fn record_epoch(&self) -> i32 {
-        self.base_epoch.unwrap_or(0)
-    }
-
-    /// Converts a Paxos group's leader epoch into the one that clients see for this topic.
-    pub fn leader_epoch(&self, of_group: i32) -> i32 {
-        of_group.saturating_add(self.record_epoch()).max(self.leader_epoch_min())
-    }
-
-    /// Any lower leader epoch dates from before a restore or a recovery. The new base epoch is above
-    /// the old one, and no lower than the Paxos group's, so their sum was less than twice that.
-    pub fn leader_epoch_min(&self) -> i32 {
-        let last = self.divergences.last().filter(|last| !last.is_creation());
-        last.map_or(0, |last| last.epoch.saturating_mul(2))
-    }
-
-    /// The offset from which a partition may differ from the one that was read in `epoch`, or
-    /// `None` if it has only grown since.
-    pub fn diverges_at(&self, index: i32, epoch: i32) -> Option<u64> {
-        let began = self.divergences.first().filter(|first| first.is_creation());
-        if epoch < CLOCK_EPOCH_MIN && began.is_some_and(|it| it.epoch >= CLOCK_EPOCH_MIN) {
-            return None;
-        }
-        let later = self.divergences.iter().filter(|it| it.epoch > epoch);
-        later.map(|it| it.end(index)).min()
-    }
-
-    /// The restore or recovery that has brought the topic into this cluster, once it is recorded.
-    pub fn divergence_into(&self, cluster: u128) -> Option<&Divergence> {
-        self.divergences.last().filter(|last| last.cluster == Some(cluster))
-    }
-
-    /// Records the `ends` with which the partitions have arrived in another cluster, and raises the
-    /// base epoch to at least `epoch_min`.
-    pub fn note_divergence(&mut self, cluster: u128, ends: Vec<u64>, epoch_min: i32) {
-        let epoch = epoch_min.max(self.record_epoch().saturating_add(1));
-        self.base_epoch = Some(epoch);
-        let all = &mut self.divergences;
-        all.push(Divergence { cluster: Some(cluster), epoch, ends });
-        // Merging the oldest two can make a consumer repeat records, but never skip any.
-        let oldest = usize::from(all[0].is_creation());
-        while all.len() > oldest + 1
-            && (all.len() > DIVERGENCES_MAX
-                || all.iter().map(|it| it.ends.len()).sum::<usize>() > ENDS_MAX)
-        {
-            let removed = all.remove(oldest);
-            for (index, end) in (0..).zip(&mut all[oldest].ends) {
-                *end = removed.end(index).min(*end);
-            }
-        }
     }
 }

@@ -300,13 +300,6 @@ fn a_member_that_returns_without_its_settings_is_told_to_join_afresh() {
 }
 
 #[test]
-fn a_member_learns_that_its_new_partitions_do_not_fit() {
-    let (group, first, _) = &mut pair(None);
-    first.partitions = 1000;
-    assert_eq!(first.send(group, true), Err(Code::GroupMaxSizeReached));
-}
-
-#[test]
 fn an_invalid_join_changes_nothing() {
     let group = &mut Fixture::load(&[]);
     assert_eq!(Client::new("coordinator", None).send(group, true), Err(Code::InvalidRequest));
@@ -362,9 +355,10 @@ fn a_member_that_gets_no_replies_is_removed() {
 }
 
 #[test]
-fn members_keep_their_partitions_if_a_topic_outgrows_the_shard() {
+fn members_get_an_error_if_a_topic_outgrows_the_shard() {
     let (group, first, _) = &mut pair(None);
     let bytes = group.coordinator.bytes();
     first.partitions = 1000;
-    assert_eq!((first.beat(group), group.coordinator.bytes()), (2, bytes));
+    assert_eq!(first.send(group, true), Err(Code::GroupMaxSizeReached));
+    assert_eq!(group.coordinator.bytes(), bytes);
 }
