@@ -524,6 +524,10 @@ mutants! {
     MailAppliedTwice = 16 "mail-applied-twice",
     /// The list of groups omits the added ones, so a backup covers only the homes.
     OnlyHomesBackedUp = 16 "only-homes-backed-up",
+    /// A leader admits writes during a backup's hold, so the cut is inconsistent.
+    CutAdmitsWrites = 16 "cut-admits-writes",
+    /// A backup is told that its hold has lasted, although later writes have been applied.
+    LapsedHoldAccepted = 16 "lapsed-hold-accepted",
     /// A replica honours a leader lease that a transfer has released. It then ignores the campaign
     /// with which the new leader completes a move.
     ReleasedGrantKept = 16 "released-grant-kept",

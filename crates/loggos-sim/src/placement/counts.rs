@@ -52,6 +52,7 @@ named! {
         LogDeleted = "log deleted",
         Listed = "listing checked",
         BackedUp = "backup checked",
+        CutAmidWrites = "cut found between two writes of a chain",
         TokenUsed = "append with a new token acknowledged",
         RuleWithdrawn = "token's rule withdrawn",
         TokenRevoked = "token revoked",

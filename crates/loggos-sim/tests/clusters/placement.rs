@@ -14,7 +14,7 @@ fn replicas_move_and_groups_are_added_under_faults() {
     assert_passed(&summary);
     let moves = [Count::Moved, Count::Deleted, Count::PowerCut, Count::Read, Count::HintChecked];
     let additions = [Count::LogSpread, Count::MailRepeated, Count::TokenUsed, Count::BackedUp];
-    for count in moves.into_iter().chain(additions) {
+    for count in moves.into_iter().chain(additions).chain([Count::CutAmidWrites]) {
         assert!(summary.counts.get(count) > 0, "never hit: {}", count.name());
     }
 }

@@ -3,23 +3,32 @@
 //! Property: a backup lists each log that existed throughout it, up to a tail that covers every
 //! earlier acknowledgement, and has the right record at each retained position. It has every
 //! transaction whose commit was acknowledged before it began. Of any other one it has all records
-//! or none, even if the client is suspended until its pause of the commits lapses.
+//! or none. Most backups are cuts, which [`chain`] checks. The others pause the commits instead,
+//! and may be suspended until that pause lapses.
+
+mod chain;
+mod slow_host;
 
 use std::collections::BTreeMap;
 use std::pin::pin;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use loggos_base::LogId;
 use loggos_base::rng::Rng;
-use loggos_client::LogStatus;
 use loggos_client::copy::{Copied, CopyError, LogCopier, Run};
+use loggos_client::{Client, LogStatus};
 use loggos_protocol::Records;
 use tokio::time::sleep;
 
+use self::chain::Chain;
+use self::slow_host::SlowHost;
 use super::{Caller, Setback, Workload, insist, tolerate};
 use crate::checks::Violation;
 use crate::placement::checks::ensure;
 use crate::placement::counts::Count;
+use crate::placement::plan::address;
+use crate::placement::world::retry;
 use crate::plan::{millis, pick};
 
 const ATTEMPTS: u32 = 4;
@@ -80,16 +89,35 @@ impl Backup {
 }
 
 pub(super) async fn run(caller: &Caller<'_>, mut rng: Rng) -> Result<(), Violation> {
-    let mut last = Backup::default();
+    let (mut last, host) = (Backup::default(), connect_slow_host(caller, &mut rng).await?);
     loop {
         sleep(millis(&mut rng, 100, 5000)).await;
-        let result = if caller.shared.borrow().plan.has_transactions && rng.below(4) > 0 {
-            suspend_once(caller, take(caller, &last), &mut rng).await
+        let result = if caller.shared.borrow().plan.has_transactions && rng.below(2) == 0 {
+            suspend_once(caller, take(caller, &last, None), &mut rng).await
         } else {
-            take(caller, &last).await
+            let (chain, chain_rng) = (Chain::default(), Rng::new(rng.next_u64()));
+            let start = millis(&mut rng, 0, 100);
+            let write = async {
+                sleep(start).await;
+                Ok(tolerate(chain.extend(caller, chain_rng).await)?)
+            };
+            tokio::try_join!(biased; take(&host, &last, Some(&chain)), write).map(|(next, ())| next)
         };
         tolerate(result.map(|next| last = next))?;
     }
+}
+
+async fn connect_slow_host<'a>(
+    caller: &Caller<'a>,
+    rng: &mut Rng,
+) -> Result<Caller<'a>, Violation> {
+    let Caller { shared, workload, .. } = *caller;
+    let targets = Vec::from_iter(shared.borrow().plan.founder_ids().map(address));
+    let mut options = shared.borrow_mut().client_options(None);
+    let (delay_ms_max, rng) = (pick(rng, &[20, 40, 60]), Mutex::new(Rng::new(rng.next_u64())));
+    options.transport = Arc::new(SlowHost { network: options.transport, delay_ms_max, rng });
+    let client = retry("connect", || Client::connect(targets.clone(), options.clone())).await?;
+    Ok(Caller { shared, workload, client })
 }
 
 /// Suspends `backup` soon after it has paused the commits, when it is likely to be between the
@@ -116,15 +144,23 @@ async fn suspend_once<T>(caller: &Caller<'_>, backup: impl Future<Output = T>, r
 
 /// In a healed cluster, a full backup must succeed.
 pub(super) async fn finish(caller: &Caller<'_>) -> Result<(), Violation> {
-    let empty = Backup::default();
-    insist("take a backup", || take(caller, &empty)).await.map(drop)
+    let (empty, chain) = (Backup::default(), Chain::default());
+    insist("take a backup", || take(caller, &empty, Some(&chain))).await.map(drop)
 }
 
-async fn take(caller: &Caller<'_>, last: &Backup) -> Result<Backup, Setback> {
+/// Takes a cut if there is a `chain` to check it with.
+async fn take(
+    caller: &Caller<'_>,
+    last: &Backup,
+    chain: Option<&Chain>,
+) -> Result<Backup, Setback> {
     let (began, tails) = (caller.checker().names.now(), caller.workload.tails());
     let transactions = &caller.workload.transactions;
     let committed = transactions.committed();
     let mut copier = LogCopier::new(&caller.client, &last.logs, ATTEMPTS);
+    if chain.is_none() {
+        copier.forgo_cuts();
+    }
     let mut backup = Backup { logs: Vec::new(), saved: last.saved.clone() };
     backup.logs = loop {
         let step = copier.step().await;
@@ -143,6 +179,9 @@ async fn take(caller: &Caller<'_>, last: &Backup) -> Result<Backup, Setback> {
     backup.check(&omitted, &tails)?;
     if transactions.check_whole(&committed, backup.saved.values().flatten().copied())? > 0 {
         caller.count(Count::TransactionBackedUp);
+    }
+    if let Some(chain) = chain {
+        chain.check(caller, &copier, &backup.logs).await?;
     }
     caller.count(Count::BackedUp);
     // The next backup copies the records that were undecided again.
