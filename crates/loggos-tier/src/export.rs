@@ -19,7 +19,7 @@ use crate::format::block::decode_block;
 use crate::format::entry::Entry;
 use crate::format::head::decode_copies;
 use crate::format::object::{open_chunk, read_footer};
-use crate::heads::{is_fork_marked, read_attachment, read_newest_usable};
+use crate::heads::{has_used_transactions, is_fork_marked, read_attachment, read_newest_usable};
 use crate::manifest::{Root, Summaries};
 use crate::objects::{Objects, in_log_order, reread};
 use crate::rebuild;
@@ -37,13 +37,15 @@ pub struct StoredGroup {
     /// The record objects, ordered so that each log's positions increase.
     pub objects: Vec<ObjectId>,
     /// The records of the gateways' catalogs (metadata logs) that were stored with the head, sorted
-    /// by log and position. They follow or overlap any records of the same logs in `objects`. If
-    /// they begin at the log's first position, those must be ignored: trims may have left holes.
+    /// by log and position. They follow or overlap any records of the same logs in `objects`, and
+    /// fill the holes that trims have left there. Their gaps may be records that were undecided.
     pub copies: Vec<RecordBlock>,
     /// The problems found while reading the group. Each is a reason why a restore may lack records.
     pub damage: Vec<String>,
     /// The number of objects newer than the head whose records cannot be added to a log.
     pub unplaced_objects: usize,
+    /// Whether the group has used transactions. Earlier versions did not record that.
+    pub has_transactions: bool,
 }
 
 /// Reads everything that a restore needs besides the record objects. Writes nothing. With
@@ -126,6 +128,7 @@ async fn read_group(
         copies,
         damage,
         unplaced_objects,
+        has_transactions: has_used_transactions(objects).await?,
     }))
 }
 
@@ -145,7 +148,9 @@ fn add_copy(
     let tier_is_newer = log.first.max(positions.end) < log.tiered_end && !may_lack_snapshot(log);
     if copied_from <= positions.start && !tier_is_newer {
         // The copy is whole, so use its range. This may move `first` back, to before such a trim.
-        (log.first, log.tiered_end) = (positions.start, positions.end);
+        // Tiered records that continue the copy are newer.
+        let continued = if log.first <= positions.end { log.tiered_end } else { positions.end };
+        (log.first, log.tiered_end) = (positions.start, positions.end.max(continued));
     } else if (copied_from..positions.end).contains(&log.tiered_end) {
         log.tiered_end = positions.end;
     } else {
@@ -229,7 +234,7 @@ mod tests {
         assert_eq!(restored(20..30, 0, 5..20), (20..30, false), "the snapshot is tiered");
         assert_eq!(restored(20..20, 0, 5..20), (20..20, true), "the snapshot is on the disks");
         assert_eq!(restored(10..10, 0, 5..20), (10..20, true), "the trim stopped inside the copy");
-        assert_eq!(restored(20..25, 0, 0..20), (0..20, false), "the snapshot is tiered in part");
+        assert_eq!(restored(20..25, 0, 0..20), (0..25, false), "the snapshot is tiered in part");
         assert_eq!(restored(20..25, 0, 5..20), (20..25, true), "and the copy is not whole");
         assert_eq!(restored(0..25, 0, 0..20), (0..25, false), "the tier is newer than the copy");
     }

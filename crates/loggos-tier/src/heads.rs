@@ -28,6 +28,9 @@ const LOGS_PART: u32 = 1;
 const COPIES_PART: u32 = 2;
 const FORK_MARK: &str = "fork";
 const FORK_TEXT: &[u8] = b"Two copies of one cluster use this tier. See `loggos tier status`.\n";
+/// This marker is no field of the head, because earlier versions would refuse such a head.
+const TRANSACTIONS_MARK: &str = "transactions";
+const TRANSACTIONS_TEXT: &[u8] = b"This group has used transactions. See `loggos restore`.\n";
 /// The number of recent heads to keep, so that a reader can still fetch those it has just listed.
 const KEPT_HEADS: u64 = 4;
 /// An attachment (an object that heads share) is rewritten after this many heads, even if it is
@@ -49,18 +52,18 @@ fn name(objects: &Objects, object: ObjectId) -> String {
     format!("{}/{}", objects.heads_folder(), file_name(object))
 }
 
-fn mark_name(objects: &Objects) -> String {
-    format!("{}/{FORK_MARK}", objects.heads_folder())
+fn mark_name(objects: &Objects, mark: &str) -> String {
+    format!("{}/{mark}", objects.heads_folder())
 }
 
-/// Lists the folder of heads. Returns the objects sorted by number, and whether the fork marker is
-/// present.
-async fn list(objects: &Objects) -> Result<(Vec<ObjectId>, bool), TierError> {
+/// Lists the folder of heads. Returns the objects sorted by number, and whether the fork marker and
+/// the marker of transactions are present.
+async fn list(objects: &Objects) -> Result<(Vec<ObjectId>, [bool; 2]), TierError> {
     let names = objects.list_folder(&objects.heads_folder()).await?;
     let parse = |name: &String| ObjectId::parse(name).filter(|object| file_name(*object) == *name);
     let mut listed = Vec::from_iter(names.iter().filter_map(|(name, _)| parse(name)));
     listed.sort_unstable();
-    Ok((listed, names.iter().any(|(name, _)| name == FORK_MARK)))
+    Ok((listed, [FORK_MARK, TRANSACTIONS_MARK].map(|mark| names.iter().any(|(of, _)| of == mark))))
 }
 
 fn head_numbers(listed: &[ObjectId]) -> impl DoubleEndedIterator<Item = u64> {
@@ -133,16 +136,24 @@ pub(crate) async fn read_attachment<T>(
 }
 
 pub(crate) async fn is_fork_marked(objects: &Objects) -> Result<bool, TierError> {
-    Ok(objects.get_if_present(&mark_name(objects)).await?.is_some())
+    Ok(objects.get_if_present(&mark_name(objects, FORK_MARK)).await?.is_some())
+}
+
+pub(crate) async fn has_used_transactions(objects: &Objects) -> Result<bool, TierError> {
+    Ok(objects.get_if_present(&mark_name(objects, TRANSACTIONS_MARK)).await?.is_some())
 }
 
 pub(crate) async fn mark_fork(objects: &Objects) -> Result<(), TierError> {
     owner::check_present(objects).await?;
-    objects.put(&mark_name(objects), FORK_TEXT.into(), PutMode::Replace).await
+    objects.put(&mark_name(objects, FORK_MARK), FORK_TEXT.into(), PutMode::Replace).await
 }
 
 pub(crate) async fn clear_fork_mark(objects: &Objects) -> Result<(), TierError> {
-    if is_fork_marked(objects).await? { objects.delete(&mark_name(objects)).await } else { Ok(()) }
+    if is_fork_marked(objects).await? {
+        objects.delete(&mark_name(objects, FORK_MARK)).await
+    } else {
+        Ok(())
+    }
 }
 
 /// Reads the store's owner and highest head. `from` is the number of a head that the group has
@@ -173,6 +184,7 @@ pub(crate) struct Heads<'a> {
     /// The highest head that is intact.
     pub top: Option<Head>,
     pub is_fork_marked: bool,
+    marks_transactions: bool,
 }
 
 impl<'a> Heads<'a> {
@@ -182,7 +194,7 @@ impl<'a> Heads<'a> {
     /// no longer recognizes older heads as its own, so if a listing omitted the newer heads, an
     /// older head would be mistaken for a clone's.
     pub(crate) async fn read(objects: &'a Objects, from: u64) -> Result<Heads<'a>, TierError> {
-        let (listed, lists_mark) = list(objects).await?;
+        let (listed, [lists_mark, marks_transactions]) = list(objects).await?;
         let mut top = None;
         for number in head_numbers(&listed).rev().take_while(|number| *number >= from) {
             top = read_head(objects, number).await?;
@@ -192,7 +204,7 @@ impl<'a> Heads<'a> {
         }
         let next_number = head_numbers(&listed).fold(from, u64::max).saturating_add(1);
         let is_fork_marked = lists_mark && is_fork_marked(objects).await?;
-        Ok(Heads { objects, listed, next_number, top, is_fork_marked })
+        Ok(Heads { objects, listed, next_number, top, is_fork_marked, marks_transactions })
     }
 
     /// Like [`Heads::read`], but fails if the store belongs to another cluster, lacks this group's
@@ -241,8 +253,12 @@ impl<'a> Heads<'a> {
         writer: &Writer<'_>,
         cluster: ClusterId,
         nonce: u64,
-        NewHead { info, group_count, skipped_groups, logs, copies }: NewHead,
+        NewHead { info, group_count, skipped_groups, logs, copies, has_transactions }: NewHead,
     ) -> Result<Head, TierError> {
+        if has_transactions && !self.marks_transactions {
+            let name = mark_name(self.objects, TRANSACTIONS_MARK);
+            writer.put(&name, &TRANSACTIONS_TEXT.into(), PutMode::Replace).await?;
+        }
         let attach = async |part: u32, content: Vec<u8>, previous: Option<Attachment>| {
             let digest = digest(&content);
             let is_same = |old: &Attachment| {

@@ -78,6 +78,8 @@ pub struct NewHead {
     pub logs: Vec<StoredLog>,
     /// Copies of the gateways' catalog logs. With `None`, the head keeps those of its predecessor.
     pub copies: Option<Vec<CopiedLog>>,
+    /// Whether the group has ever taken part in a transaction.
+    pub has_transactions: bool,
 }
 
 /// A log, as the store describes it for a restore.

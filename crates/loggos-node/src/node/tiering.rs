@@ -613,6 +613,7 @@ impl Tiering {
             skipped_groups,
             logs,
             copies: self.copies.copies(),
+            has_transactions: at.machine.coordinator().is_some(),
         });
         // Allow more rounds in this upload only if all their logs fit into one commit command.
         let may_continue = backlog.len() + evictions.len() <= evictions_max(at, &view.root)

@@ -224,7 +224,14 @@ impl Fixture {
         self.lineage.set_writer(self.version + 1, self.writer);
         let info =
             HeadInfo { value, writer: self.writer, interval_ms: 30_000, ..HeadInfo::default() };
-        NewHead { info, group_count: 1, skipped_groups: 0, logs: Vec::new(), copies: None }
+        NewHead {
+            info,
+            group_count: 1,
+            skipped_groups: 0,
+            logs: Vec::new(),
+            copies: None,
+            has_transactions: false,
+        }
     }
 
     pub(super) fn range(&self, log: u32, from: u64) -> TieredRange {

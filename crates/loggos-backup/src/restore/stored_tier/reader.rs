@@ -30,8 +30,8 @@ pub(super) struct StoredRuns<'a> {
     copies: Option<&'a [RecordBlock]>,
     loaded: VecDeque<Run>,
     logs: BTreeMap<u32, OpenLog<'a>>,
-    /// The logs that are read from `copies` alone.
-    wholly_copied: BTreeSet<LogId>,
+    /// The logs whose copies begin at their first position, each with its tiered runs so far.
+    wholly_copied: BTreeMap<u32, Vec<Run>>,
     newest_ms: u64,
 }
 
@@ -51,6 +51,7 @@ impl<'a> StoredRuns<'a> {
             let found = stored.logs.binary_search_by_key(&block.log, |log| log.log);
             found.is_ok_and(|index| block.first <= stored.logs[index].first)
         };
+        let whole = stored.copies.iter().filter(begins_log);
         StoredRuns {
             tier,
             group,
@@ -58,7 +59,7 @@ impl<'a> StoredRuns<'a> {
             copies: Some(&stored.copies),
             loaded: VecDeque::new(),
             logs: logs.collect(),
-            wholly_copied: stored.copies.iter().filter(begins_log).map(|block| block.log).collect(),
+            wholly_copied: whole.map(|of| (LogId::of_group(group, of.log).0, Vec::new())).collect(),
             // Start at 1, because 0 means that a batch has no timestamp.
             newest_ms: 1,
         }
@@ -67,11 +68,14 @@ impl<'a> StoredRuns<'a> {
     fn next_stored_run(&mut self) -> Result<Option<Run>, BackupError> {
         while self.loaded.is_empty() {
             if let Some(object) = self.objects.next() {
-                let mut blocks = self.tier.read_blocks(self.group, *object)?;
-                blocks.retain(|block| !self.wholly_copied.contains(&block.log));
-                self.load(&blocks);
+                let runs = self.set_aside(&self.tier.read_blocks(self.group, *object)?);
+                self.load(runs);
             } else if let Some(copies) = self.copies.take() {
-                self.load(copies);
+                let mut runs = self.set_aside(copies);
+                runs.extend(
+                    std::mem::take(&mut self.wholly_copied).into_values().flat_map(overlaid),
+                );
+                self.load(runs);
             } else {
                 break;
             }
@@ -79,11 +83,20 @@ impl<'a> StoredRuns<'a> {
         Ok(self.loaded.pop_front())
     }
 
-    /// Queues the blocks' runs, sorted by time without reordering any log. Runs with the same
-    /// timestamp can then share a batch in the new cluster.
-    fn load(&mut self, blocks: &[RecordBlock]) {
-        let (mut runs, mut newest_ms) = (Vec::new(), BTreeMap::<u32, u64>::new());
+    /// Returns the blocks' runs, except for those of wholly copied logs, which are kept for later.
+    fn set_aside(&mut self, blocks: &[RecordBlock]) -> Vec<Run> {
+        let mut others = Vec::new();
         for run in blocks.iter().flat_map(|block| runs_of(self.group, block)) {
+            self.wholly_copied.get_mut(&run.log).unwrap_or(&mut others).push(run);
+        }
+        others
+    }
+
+    /// Queues the runs, sorted by time without reordering any log. Runs with the same
+    /// timestamp can then share a batch in the new cluster.
+    fn load(&mut self, unsorted: Vec<Run>) {
+        let (mut runs, mut newest_ms) = (Vec::new(), BTreeMap::<u32, u64>::new());
+        for run in unsorted {
             let rank = newest_ms.entry(run.log).or_default();
             *rank = run.timestamp_ms.max(*rank);
             runs.push((*rank, run));
@@ -130,6 +143,20 @@ impl<'a> StoredRuns<'a> {
         let records = (end - first).min(APPEND_RECORDS_MAX as u64) as u32;
         Ok(Run { timestamp_ms, log, first, records, block: record.repeat(records as usize).into() })
     }
+}
+
+/// Sorts the tiered and the copied runs of one log, such that a record precedes any gap at its
+/// position. The copy has gaps for undecided records, which a later upload has if they committed.
+fn overlaid(runs: Vec<Run>) -> Vec<Run> {
+    let (gaps, mut runs): (Vec<_>, Vec<_>) = runs.into_iter().partition(Run::is_aborted);
+    let firsts = BTreeSet::from_iter(runs.iter().map(|run| run.first));
+    for gap in gaps {
+        let splits = firsts.range(gap.first + 1..gap.end()).copied();
+        let bounds = Vec::from_iter([gap.first].into_iter().chain(splits).chain([gap.end()]));
+        runs.extend(bounds.array_windows().map(|[first, end]| gap.aborted(*first..*end)));
+    }
+    runs.sort_by_key(|run| (run.first, run.is_aborted()));
+    runs
 }
 
 impl RunSource for StoredRuns<'_> {
