@@ -50,6 +50,11 @@ pub enum BackupError {
     DiskFull(String),
     #[error("the log {0:?} differs from the backup: has another client written to the cluster?")]
     Differs(String),
+    #[error(
+        "the retention of the log {0:?} would now delete restored records: add --apply-retention \
+         to accept that, or --without-retention to keep them"
+    )]
+    Expired(String),
     #[error("the retention of the log {0:?} differs from the backup")]
     RetentionDiffers(String),
     #[error("the log {0:?} has no record at position {1}, below its tail")]

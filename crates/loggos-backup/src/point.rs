@@ -254,6 +254,26 @@ pub fn load_points(store: &Store, last: Option<usize>) -> Result<Vec<Point>, Bac
     Ok(points)
 }
 
+/// Calls `visit` with the number of each point after `after`, and with the point if it is intact.
+pub(crate) fn visit_later_points(
+    store: &Store,
+    after: usize,
+    mut visit: impl FnMut(usize, Option<Point>),
+) -> Result<(), BackupError> {
+    let latest = match read::<usize>(store, LATEST) {
+        Err(BackupError::Damaged { .. }) => None,
+        latest => latest?,
+    };
+    for number in after + 1.. {
+        match read(store, &name_of(number)) {
+            Ok(None) if Some(number) > latest => break,
+            Err(BackupError::Damaged { .. } | BackupError::NewerVersion(_)) => visit(number, None),
+            point => visit(number, point?),
+        }
+    }
+    Ok(())
+}
+
 fn checksum_line(json: &[u8]) -> String {
     format!("{:08x}\n", Checksum::of(json).0)
 }

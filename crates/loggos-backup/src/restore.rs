@@ -6,7 +6,10 @@
 //! for each group.
 
 mod catalogs;
+mod current_tokens;
+mod gates;
 mod marker;
+mod outcomes;
 mod plan;
 mod read_back;
 mod retention;
@@ -16,6 +19,7 @@ mod target;
 mod vacancy;
 mod writer;
 
+pub use gates::end_restore;
 pub use marker::{Marker, Origin};
 pub use plan::{Contents, RestorePlan};
 pub use selection::Selection;

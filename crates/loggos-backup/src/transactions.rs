@@ -3,8 +3,8 @@
 //! A point saves the records that were undecided at its listing as gaps, like aborted ones. They
 //! may commit later, so the next point replaces each log's runs from its stable position on.
 //!
-//! A point also lists the records of each transaction that has committed since the previous one, for
-//! a restore to a time in between.
+//! A point also lists the records of each transaction that has committed since the previous one,
+//! for a restore to a time in between.
 
 use std::collections::BTreeMap;
 

@@ -36,8 +36,8 @@ pub fn is_per_group(name: &str) -> bool {
     name.starts_with(crate::Token::AUDIT_PREFIX) || name.starts_with(KAFKA_LEADERS_PREFIX)
 }
 
-/// Whether the log has the addresses or leader epochs of a cluster's Kafka brokers. A restore leaves
-/// these out, because the new cluster's gateways keep their own.
+/// Whether the log has the addresses or leader epochs of a cluster's Kafka brokers. A restore
+/// leaves these out, because the new cluster's gateways keep their own.
 pub fn describes_brokers(name: &str) -> bool {
     name.starts_with(KAFKA_BROKERS_PREFIX) || name.starts_with(KAFKA_LEADERS_PREFIX)
 }

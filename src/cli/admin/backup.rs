@@ -1,23 +1,25 @@
 //! `loggos backup` and `loggos restore`: progress, reports and exit codes around `backup/`.
 
 mod from_tier;
+mod objections;
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use loggos_backup::{
     BackupError, Contents, Marker, Point, RestorePlan, RestoreTarget, Selection, Store,
-    TakeOptions, load_points, take_point,
+    TakeOptions, end_restore, load_points, take_point,
 };
+use loggos_client::ClientOptions;
 use loggos_client::blocking::Client;
 use loggos_io::tier::{TierError, TierErrorKind};
 use serde::Serialize;
 use serde_json::json;
 
+use self::objections::Objection;
 use crate::cli::args::{BackupArgs, RestoreArgs, TargetArgs, TimeOfDay};
-use crate::cli::client::confirm;
 use crate::cli::client::logs::utc;
-use crate::cli::client::targets::connect;
+use crate::cli::client::targets::{connect, connect_with};
 use crate::cli::error::{CliError, Exit};
 use crate::cli::node::format::make_folder;
 use crate::cli::output::{Output, write_rows};
@@ -109,8 +111,11 @@ pub(crate) fn backup(args: &BackupArgs) -> Result<(), CliError> {
             return Err(CliError::usage(format!("{to} {risk}, or add --allow-volatile")));
         }
     }
-    let options =
-        TakeOptions { attempts: args.attempts, allows_skew: args.allow_skew, allows_partial: true };
+    let options = TakeOptions {
+        attempts: args.attempts,
+        allows_skew: args.allow_skew,
+        allows_partial: args.allow_partial,
+    };
     let take = |in_store: Option<&mut dyn FnMut(u64)>| {
         take_point(&client, &store, options, progress("copied", args.bytes_per_s), in_store)
     };
@@ -138,6 +143,9 @@ pub(crate) fn backup(args: &BackupArgs) -> Result<(), CliError> {
 
 /// Verifies a backup set, then restores it unless `--check` is given.
 pub(crate) fn restore(args: &RestoreArgs) -> Result<(), CliError> {
+    if args.abandon {
+        return abandon(args);
+    }
     if let Some(url) = &args.from_tier {
         return from_tier::restore(url, args);
     }
@@ -164,7 +172,7 @@ pub(crate) fn restore(args: &RestoreArgs) -> Result<(), CliError> {
     }
     let selection =
         Selection::new(&store, &points, until_ms, args.bump_revision).map_err(failed)?;
-    let plan = selection.plan().with_until_age(age_ms);
+    let plan = selection.plan().with_until_age(age_ms).allowing_expiry(args.apply_retention);
     let plan = if args.without_tokens { plan.without_tokens() } else { plan };
     let plan = if args.without_retention { plan.without_retention() } else { plan };
     let target =
@@ -182,9 +190,27 @@ pub(crate) fn restore(args: &RestoreArgs) -> Result<(), CliError> {
     let verb = if args.check { "would restore" } else { "restoring" };
     note!("{verb} {}", describe(selection.last_point(), until_ms, &contents));
     warn_of(&selection.omissions());
-    let mut output = write_plan(target, &plan, &contents, "the set")?;
+    let objections = objections::of_selection(&selection, args);
+    let mut output = write_plan(target, (&plan, &contents), objections, args)?;
     report(&mut output, &points, &contents, args.json)?;
     output.flush()
+}
+
+fn abandon(args: &RestoreArgs) -> Result<(), CliError> {
+    let was_unfinished = connect_as_restore(args)?.block_on(end_restore).map_err(|error| {
+        CliError::unknown(format!("{error}; some groups may be open: run the command again"))
+    })?;
+    if !was_unfinished {
+        return Err(CliError::failed("the cluster has no unfinished restore"));
+    }
+    note!("the cluster now serves its partly restored data");
+    Ok(())
+}
+
+fn connect_as_restore(args: &RestoreArgs) -> Result<Client, CliError> {
+    let (target, credentials) = (args.target.clone(), args.credentials.clone());
+    let target = TargetArgs { target, timeout: args.timeout, credentials };
+    connect_with(&target, ClientOptions::for_restore)
 }
 
 /// With `--check`, there is no target.
@@ -192,9 +218,7 @@ fn connect_to_target(args: &RestoreArgs) -> Result<Option<(Client, Marker)>, Cli
     if args.check {
         return Ok(None);
     }
-    let (target, credentials) = (args.target.clone(), args.credentials.clone());
-    let target = TargetArgs { target, timeout: args.timeout, credentials };
-    let client = connect(&target)?;
+    let client = connect_as_restore(args)?;
     let marker = client.block_on(Marker::read).map_err(failed)?;
     Ok(Some((client, marker)))
 }
@@ -212,19 +236,14 @@ fn check_target(
 /// Restores the plan if there is a target. Returns the output for the report.
 fn write_plan(
     target: Option<RestoreTarget>,
-    plan: &RestorePlan<'_>,
-    contents: &Contents,
-    source: &str,
+    (plan, contents): (&RestorePlan<'_>, &Contents),
+    mut objections: Vec<Objection>,
+    args: &RestoreArgs,
 ) -> Result<Output, CliError> {
-    if let misdated @ 1.. = contents.misdated_records {
-        warn_of(&[format!(
-            "{misdated} records are dated in the future, by this host's clock. They are restored \
-             with the present time, and below feature level 7 so are the records after them"
-        )]);
-        if target.is_some() && confirm::is_interactive() {
-            confirm::ask("Restore them with other timestamps?")?;
-        }
-    }
+    let source = if args.from_tier.is_some() { "the tier" } else { "the set" };
+    let writes = target.as_ref().is_some_and(|target| !target.only_compares());
+    objections.extend(objections::of_contents(contents, args));
+    objections::settle(objections, writes)?;
     let mut output = Output::stdout();
     if let Some(target) = target {
         let only_compares = target.only_compares();

@@ -41,6 +41,10 @@ pub(crate) struct BackupArgs {
     /// If the groups and key spaces cannot be saved as of one moment, save them one after another
     #[arg(long)]
     pub allow_skew: bool,
+    /// Write a point even if it lacks the access tokens, or the logs of Kafka and S2, because the
+    /// access token cannot read them
+    #[arg(long)]
+    pub allow_partial: bool,
     /// Accept a directory that is in memory, or in a container's own layer
     #[arg(long)]
     pub allow_volatile: bool,
@@ -62,16 +66,22 @@ Exits with 1 if the set is damaged.";
 #[command(after_help = RESTORE_EXAMPLES)]
 pub(crate) struct RestoreArgs {
     /// The backup set written by `loggos backup`
-    #[arg(long, value_name = "DIR|URL", required_unless_present = "from_tier")]
+    #[arg(long, value_name = "DIR|URL", required_unless_present_any = ["from_tier", "abandon"])]
     pub from: Option<String>,
     /// Restore the logs and the tiered records of a lost cluster from its tier, which is only read
     #[arg(long, value_name = "URL", value_parser = super::tier::url,
           conflicts_with_all = ["from", "point", "until", "bump_revision", "without_tokens"])]
     pub from_tier: Option<String>,
-    /// With --from-tier, put empty records with the header loggos-lost in the place of those whose
-    /// objects are missing or damaged [default: list them and restore nothing]
-    #[arg(long, conflicts_with = "from")]
+    /// Go on although the set lacks records or keys of the time of --until, or the tier has lost
+    /// records [default: list them and restore nothing]
+    #[arg(long)]
     pub allow_gaps: bool,
+    /// Go on although --until or --from-tier may restore only a part of a transaction
+    #[arg(long)]
+    pub allow_torn_transactions: bool,
+    /// Give the present time to records that are dated more than an hour in the future
+    #[arg(long)]
+    pub redate: bool,
     /// Comma-separated addresses of nodes in the new cluster
     #[arg(
         long,
@@ -89,7 +99,7 @@ pub(crate) struct RestoreArgs {
     /// Restore this point [default: the last one]
     #[arg(long, value_name = "N")]
     pub point: Option<usize>,
-    /// Restore only the records that had arrived by this time: an age such as 2h, a date such as
+    /// Restore only the records that had committed by this time: an age such as 2h, a date such as
     /// 2026-01-31T12:00:00Z, or milliseconds since 1970 [default: all]
     #[arg(long, value_name = "TIME")]
     pub until: Option<TimeOfDay>,
@@ -105,9 +115,15 @@ pub(crate) struct RestoreArgs {
     /// Restore the logs without their retention limits, so that no expired record is deleted
     #[arg(long)]
     pub without_retention: bool,
-    /// Finish an interrupted restore. No other client may have used the cluster in the meantime
+    /// Apply the retention limits even though they delete restored records at once
+    #[arg(long, conflicts_with = "without_retention")]
+    pub apply_retention: bool,
+    /// Finish an interrupted restore
     #[arg(long)]
     pub resume: bool,
+    /// Give up an unfinished restore, so that the cluster serves its partly restored data
+    #[arg(long, conflicts_with_all = ["from", "from_tier", "check", "resume", "json"])]
+    pub abandon: bool,
     /// Print one JSON object [default: text]
     #[arg(long)]
     pub json: bool,

@@ -3,10 +3,12 @@
 //! `LOGGOS_TEST_STORE=s3://BUCKET/NEW-PREFIX` puts the first test's set there.
 
 mod compacted;
+mod cuts;
 mod from_tier;
 mod gateways;
 mod histories;
 mod keys;
+mod refusals;
 mod targets;
 mod transactions;
 mod trims;
@@ -79,7 +81,10 @@ fn replace_first_point(set: &str, point: &Value) {
 }
 
 fn contents(cluster: &Cluster) -> Contents {
-    let client = cluster.client();
+    contents_for(&cluster.client())
+}
+
+fn contents_for(client: &Client) -> Contents {
     let read = |log: LogStatus| {
         let (client, mut records) = (client.of_log(LogId(log.log)), Vec::new());
         while log.first + (records.len() as u64) < log.tail {
@@ -144,7 +149,7 @@ fn increments_are_restored_to_another_size_at_any_point() {
     assert!(contents(&target) == first);
 
     let (target, until_ms) = (started(1, "1"), last["d"].1[130].timestamp_ms);
-    assert_eq!(restore(&target, set, &["--until", &until_ms.to_string()]), Some(0));
+    assert_eq!(restore(&target, set, &["--until", &until_ms.to_string(), "--allow-gaps"]), Some(0));
     let then = contents(&target);
     assert!(then["d"].1.iter().eq(last["d"].1.iter().filter(|of| of.timestamp_ms <= until_ms)));
     assert_eq!(then["e"], first["e"], "the deleted log is back");
@@ -224,7 +229,12 @@ fn deletion_in_an_idle_cluster_is_undone() {
     orders.delete_log(orders.log()).expect("it leads");
     backup(&source, &set);
     let until = before["default"].1[0].timestamp_ms.to_string();
-    assert_eq!(restore(&target, &set, &["--until", &until]), Some(0));
+    assert_eq!(
+        restore(&target, &set, &["--until", &until]),
+        Some(3),
+        "its last records may be lost"
+    );
+    assert_eq!(restore(&target, &set, &["--until", &until, "--allow-gaps"]), Some(0));
     assert!(contents(&target) == before);
 }
 
@@ -283,7 +293,9 @@ fn backup_and_restore_name_the_state_that_is_left_out() {
     let mut backup = loggos();
     backup.env_remove("LOGGOS_TOKEN_FILE").env("LOGGOS_TOKEN", secret.trim());
     backup.args(["backup", "--to", &set, "--target", &source.targets()]);
-    let backup = backup.output().expect("it starts");
+    let refusal = messages(&backup.output().expect("it starts"), 3);
+    assert!(refusal.contains("access tokens (1)") && refusal.contains("--allow-partial"));
+    let backup = backup.arg("--allow-partial").output().expect("it starts");
     for output in [backup, command(&target, &["restore", "--from", &set])] {
         let said = messages(&output, 0);
         let names = ["access tokens (1)", "audit log", "sessions"];

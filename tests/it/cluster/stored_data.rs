@@ -91,7 +91,10 @@ fn cluster_at_the_lowest_level_opens_restores_and_is_finalized() {
         assert_eq!(ask(&cluster, "read"), lines(11..=101));
 
         restored
-            .command(&format!("restore --from {}/lowest-backup", dir.path().display()))
+            .command(&format!(
+                "restore --from {}/lowest-backup --apply-retention",
+                dir.path().display()
+            ))
             .unwrap();
         assert_eq!(ask(&restored, "read --from 10"), lines(11..=100));
     }
@@ -165,7 +168,12 @@ fn backup_with_tiered_objects_and_topics_restores_whole() {
     for release in RELEASES_WITH_TIERS {
         let (dir, broker) = (unpack(release), free_address());
         let cluster = Cluster::start_with(1, &[], &["--kafka", &broker]);
-        cluster.command(&format!("restore --from {}/tiered-backup", dir.path().display())).unwrap();
+        cluster
+            .command(&format!(
+                "restore --from {}/tiered-backup --apply-retention",
+                dir.path().display()
+            ))
+            .unwrap();
         check_tiered_logs(&cluster, &broker);
     }
 }

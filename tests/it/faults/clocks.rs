@@ -105,7 +105,9 @@ fn time_that_ran_ahead_is_set_back_and_its_backup_is_restored() {
 
     let (set, target) = (cluster.dir.path().join("set"), Cluster::start(1));
     cluster.command(&format!("backup --to {}", set.display())).expect("it leads");
-    target.command(&format!("restore --from {}", set.display())).expect("the set is whole");
+    let restore = format!("restore --from {}", set.display());
+    assert!(target.command(&restore).expect_err("a record is misdated").contains("--redate"));
+    target.command(&format!("{restore} --redate")).expect("the set is whole");
     assert_eq!(append_and_compare(&target), 0);
     assert_eq!(harness::read_all(&target.nodes[0].address).len(), 3);
 }

@@ -6,24 +6,19 @@ use loggos_base::limits::RECORD_BYTES_MAX;
 use loggos_base::records::Records;
 use loggos_client::compaction::CompactionSettings;
 use loggos_client::{LogConfig, LogStatus, Retention};
-use loggos_protocol::internal_logs::{
-    KAFKA_BROKERS_PREFIX, RESTORE_MARKER, fence_max, is_internal,
-};
+use loggos_protocol::internal_logs::{RESTORE_MARKER, describes_brokers, fence_max, is_internal};
 use loggos_protocol::tier::LocalRetention;
 use serde::Serialize;
 
 use super::marker::Origin;
-use super::retention::{most_generous, with_growth};
+use super::outcomes::Outcomes;
+use super::retention::{Extent, most_generous, with_growth};
 use crate::error::BackupError;
 use crate::keys::SavedSpace;
 use crate::runs::{Run, RunSource, is_misdated, merge};
 use crate::store::Store;
 use crate::take::now_ms;
 use crate::tokens::SavedToken;
-
-/// The logs with the addresses and leader epochs of a cluster's Kafka brokers. The new cluster's
-/// gateways keep their own, and would change or delete these in the middle of the restore.
-const BROKER_PREFIXES: [&str; 2] = [KAFKA_BROKERS_PREFIX, "loggos/kafka/leaders/"];
 
 /// Drops the settings that would ruin an internal log. Earlier versions accepted them.
 fn without_harmful_settings(log: LogStatus) -> LogStatus {
@@ -64,6 +59,8 @@ pub struct Contents {
     removed_records: u64,
     /// The logs that have gaps for aborted records, by source id.
     pub(super) logs_with_aborts: BTreeSet<u32>,
+    /// The time from which each log's retention deletes restored records, with the log's name.
+    expiries: Vec<(u64, String)>,
 }
 
 /// A key space as it will be restored.
@@ -78,6 +75,16 @@ pub struct SpaceContents {
 impl Contents {
     pub fn records(&self) -> u64 {
         self.logs.iter().map(|log| log.tail - log.first).sum::<u64>() - self.removed_records
+    }
+
+    pub fn has_aborts(&self) -> bool {
+        !self.logs_with_aborts.is_empty()
+    }
+
+    /// The logs whose retention would delete restored records if it were applied now.
+    pub fn expired_logs(&self) -> Vec<&str> {
+        let now_ms = now_ms();
+        self.expiries.iter().filter(|(ms, _)| *ms <= now_ms).map(|(_, name)| &**name).collect()
     }
 
     pub fn keys(&self) -> usize {
@@ -97,11 +104,17 @@ pub struct RestorePlan<'a> {
     /// which resumes from one of those fails instead of missing events.
     pub(super) revision_min: u64,
     pub(super) access_tokens: &'a [SavedToken],
+    /// The saved access tokens that were revoked later.
+    pub(super) revoked_tokens: &'a [SavedToken],
     /// When the plan was made. Records from the future are restored with this timestamp.
     pub(super) now_ms: u64,
     pub(super) until_ms: Option<u64>,
     pub(super) until_age_ms: Option<u64>,
+    /// Which transactions had committed by `until_ms`.
+    pub(super) outcomes: Option<&'a Outcomes>,
     pub(super) drops_retention: bool,
+    /// Whether the retentions may delete restored records.
+    pub(super) allows_expiry: bool,
     pub(super) drops_tokens: bool,
     /// The catalogs to which `until_ms` does not apply, by source id.
     pub(super) whole: BTreeSet<u32>,
@@ -124,9 +137,7 @@ impl<'a> RestorePlan<'a> {
         source: &'a dyn Source,
         logs: impl Iterator<Item = LogStatus>,
     ) -> RestorePlan<'a> {
-        let logs =
-            logs.filter(|log| !BROKER_PREFIXES.iter().any(|prefix| log.name.starts_with(prefix)));
-        let logs = logs.filter(|log| log.name != RESTORE_MARKER);
+        let logs = logs.filter(|log| !describes_brokers(&log.name) && log.name != RESTORE_MARKER);
         RestorePlan {
             source,
             logs: logs.map(|log| (log.log, without_harmful_settings(log))).collect(),
@@ -137,7 +148,10 @@ impl<'a> RestorePlan<'a> {
             now_ms: now_ms(),
             until_ms: None,
             until_age_ms: None,
+            revoked_tokens: &[],
+            outcomes: None,
             drops_retention: false,
+            allows_expiry: false,
             drops_tokens: false,
             whole: BTreeSet::new(),
             expanded: BTreeSet::new(),
@@ -185,6 +199,10 @@ impl<'a> RestorePlan<'a> {
         RestorePlan { until_age_ms, ..self }
     }
 
+    pub fn allowing_expiry(self, allows_expiry: bool) -> RestorePlan<'a> {
+        RestorePlan { allows_expiry, ..self }
+    }
+
     pub fn without_tokens(self) -> RestorePlan<'a> {
         RestorePlan { access_tokens: &[], drops_tokens: true, ..self }
     }
@@ -213,6 +231,7 @@ impl<'a> RestorePlan<'a> {
         // A lost record's placeholder may exceed its log's size limit. The limit is then raised.
         let mut limits: BTreeMap<_, _> =
             self.logs.values().map(|log| (log.log, log.record_bytes_max)).collect();
+        let mut extents = BTreeMap::<u32, Extent>::new();
         self.for_each_run(&mut tails, on_read, |run| {
             misdated +=
                 if is_misdated(run.timestamp_ms, self.now_ms) { u64::from(run.records) } else { 0 };
@@ -221,6 +240,7 @@ impl<'a> RestorePlan<'a> {
                 logs_with_aborts.extend(run.is_aborted().then_some(run.log));
                 return Ok(());
             }
+            extents.entry(run.log).or_default().add(&run);
             let limit = limits.entry(run.log).or_default();
             let records = Records::new(&run.block).map_while(Result::ok);
             // The default limit also admits oversize records.
@@ -238,7 +258,18 @@ impl<'a> RestorePlan<'a> {
             record_bytes_max: limits[&log.log],
             ..log.clone()
         });
+        let expiries = extents.iter().filter_map(|(id, extent)| {
+            let log = &self.logs[id];
+            // At a point, the source was within its other limits. A larger log gets a higher one.
+            let retention = match self.until_ms {
+                Some(_) if self.expanded.contains(id) => Retention { bytes: None, ..log.retention },
+                Some(_) => log.retention,
+                None => Retention { age_s: log.retention.age_s, ..Retention::default() },
+            };
+            Some((extent.expiry_ms(retention, tails[id])?, log.name.clone()))
+        });
         Ok(Contents {
+            expiries: expiries.collect(),
             logs: logs.collect(),
             key_spaces: Vec::new(),
             access_tokens: 0,
@@ -261,7 +292,8 @@ impl<'a> RestorePlan<'a> {
                 return Ok(());
             };
             let is_late = self.until_ms.is_some_and(|ms| run.timestamp_ms > ms)
-                && !self.whole.contains(&run.log);
+                && !self.whole.contains(&run.log)
+                && !self.outcomes.is_some_and(|outcomes| outcomes.needs(&run));
             if is_late || run.end() <= *tail || run.first >= log.tail {
                 return Ok(());
             }
@@ -269,7 +301,10 @@ impl<'a> RestorePlan<'a> {
                 return Err(BackupError::MissingRecord(log.name.clone(), *tail));
             }
             run.skip_to(std::mem::replace(tail, run.end()));
-            take(run)
+            match self.outcomes {
+                Some(outcomes) => outcomes.withhold(run, &mut take),
+                None => take(run),
+            }
         })
     }
 }

@@ -2,6 +2,34 @@
 
 use loggos_client::{LogStatus, Retention};
 
+use crate::runs::Run;
+
+/// The records that a restore writes to one log, as a retention measures them.
+#[derive(Default)]
+pub(super) struct Extent {
+    /// The position and timestamp of the first record.
+    oldest: Option<(u64, u64)>,
+    bytes: u64,
+}
+
+impl Extent {
+    pub(super) fn add(&mut self, run: &Run) {
+        self.oldest.get_or_insert((run.first, run.timestamp_ms));
+        self.bytes += run.block.len() as u64;
+    }
+
+    /// The time from which `retention` deletes records of a log that ends at `tail`.
+    pub(super) fn expiry_ms(&self, retention: Retention, tail: u64) -> Option<u64> {
+        let (first, oldest_ms) = self.oldest?;
+        if retention.records.is_some_and(|limit| tail - first > limit)
+            || retention.bytes.is_some_and(|limit| self.bytes > limit)
+        {
+            return Some(0);
+        }
+        Some(oldest_ms.saturating_add(retention.age_s?.saturating_mul(1000)))
+    }
+}
+
 /// The retention that keeps every record which either of these two keeps.
 pub(super) fn most_generous(one: Retention, other: Retention) -> Retention {
     let higher = |one: Option<u64>, other: Option<u64>| Some(one?.max(other?));

@@ -2,12 +2,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use loggos_client::LogStatus;
 use loggos_client::compaction::CompactionSettings;
 use loggos_client::kv::DEFAULT_SPACE;
-use loggos_client::{LogStatus, Retention};
-use loggos_protocol::internal_logs::{KAFKA_TOPICS, S2_CATALOG, is_internal, needs_snapshot};
+use loggos_protocol::internal_logs::{S2_CATALOG, is_internal, needs_snapshot};
 
+use super::current_tokens::CurrentTokens;
 use super::marker::identify;
+use super::outcomes::Outcomes;
 use super::plan::{Contents, RestorePlan, Source};
 use super::retention::most_generous;
 use crate::error::BackupError;
@@ -16,6 +18,7 @@ use crate::point::Point;
 use crate::reader::{GroupReader, ValidObjects, valid_objects};
 use crate::runs::RunSource;
 use crate::store::Store;
+use crate::tokens::SavedToken;
 
 /// The part of a set that is to be restored.
 pub struct Selection<'a> {
@@ -33,10 +36,12 @@ pub struct Selection<'a> {
     /// The logs that may lack records which they had at `until_ms`.
     incomplete: BTreeSet<&'a str>,
     valid: ValidObjects,
+    outcomes: Outcomes,
+    tokens: CurrentTokens,
 }
 
 impl<'a> Selection<'a> {
-    /// Selects the last of these points, or the records that had arrived by `until_ms`.
+    /// Selects the last of these points, or the records that had committed by `until_ms`.
     ///
     /// If the time lies between two points, the earlier point's logs are restored even if they were
     /// later trimmed or deleted, which is the usual reason to give a time. Keys also come from the
@@ -60,6 +65,8 @@ impl<'a> Selection<'a> {
         let mut incomplete = BTreeSet::new();
         // A log ends before the first point that lacks some of its history.
         let mut ends = BTreeMap::new();
+        // For each log, the first point whose records of it are not restored, for any reason.
+        let mut short = BTreeMap::new();
         // A log that is missing from one point is copied afresh if it returns.
         let mut added = BTreeSet::new();
         for [previous, point] in points[passed.saturating_sub(1)..].array_windows() {
@@ -100,7 +107,21 @@ impl<'a> Selection<'a> {
                 None => !is_internal(&later.name),
             };
             incomplete.extend(has_gap.then_some(later.name.as_str()));
+            if has_gap && logs.get(&later.log).is_none_or(|log| log.tail < later.tail)
+                || ends.contains_key(&later.log)
+            {
+                short.entry(later.log).or_insert(point.number);
+            }
         }
+        for [previous, point] in points[passed.saturating_sub(1)..].array_windows() {
+            for deleted in previous.log_ids().difference(&point.log_ids()) {
+                short.entry(*deleted).or_insert(point.number);
+            }
+        }
+        let outcomes = match until_ms {
+            Some(until_ms) => Outcomes::read(store, (base, &points[passed..]), until_ms, &short)?,
+            None => Outcomes::default(),
+        };
         let last = points[points.len() - 1].log_ids();
         let deleted =
             base.iter().flat_map(|point| &point.logs).filter(|log| !last.contains(&log.log));
@@ -128,6 +149,8 @@ impl<'a> Selection<'a> {
             base,
             incomplete,
             valid: valid_objects(points, &ends),
+            outcomes,
+            tokens: CurrentTokens::read(store, newest)?,
         })
     }
 
@@ -136,7 +159,9 @@ impl<'a> Selection<'a> {
         RestorePlan {
             key_spaces: self.key_spaces.values().map(|space| (space, self.store)).collect(),
             // The target time does not apply to these, because a revoked token must stay revoked.
-            access_tokens: &self.newest.access_tokens,
+            access_tokens: &self.tokens.valid,
+            revoked_tokens: &self.tokens.revoked,
+            outcomes: Some(&self.outcomes),
             revision_min: if self.has_revision_bump { 0 } else { plan.revision_min },
             local_retentions: self.last_point().local_retentions.clone(),
             until_ms: self.until_ms,
@@ -193,7 +218,7 @@ impl<'a> Selection<'a> {
     }
 
     /// The last point that the plan uses.
-    pub fn last_point(&self) -> &Point {
+    pub fn last_point(&self) -> &'a Point {
         self.points.last().expect("a plan has a point")
     }
 
@@ -203,60 +228,52 @@ impl<'a> Selection<'a> {
         self.until_ms.is_some() && !has_logs && contents.records() == 0 && contents.keys() == 0
     }
 
+    /// A later point that could not be read, and so may have revoked some of the access tokens.
+    pub fn unreadable_later_point(&self) -> Option<usize> {
+        self.tokens.unreadable
+    }
+
+    /// A point that lacks the commit times of transactions that may have been open at the target
+    /// time.
+    pub fn point_without_commits(&self) -> Option<usize> {
+        self.outcomes.uninformed_point
+    }
+
+    /// The logs that may lack records of the target time, because they were trimmed, compacted or
+    /// deleted between two points.
+    pub fn incomplete_logs(&self) -> Vec<&str> {
+        self.incomplete.iter().copied().collect()
+    }
+
+    /// The key spaces that have changed between the points around the target time. They are
+    /// restored as of the earlier one, if there is one.
+    pub fn outdated_key_spaces(&self) -> Vec<&str> {
+        let state_in = |point: &'a Point| {
+            point.key_spaces.iter().map(|space| (space.name.as_str(), space.revision))
+        };
+        let before = BTreeSet::from_iter(self.base.into_iter().flat_map(state_in));
+        let after = BTreeSet::from_iter(state_in(self.last_point()));
+        let changed = before.symmetric_difference(&after).map(|(name, _)| *name);
+        Vec::from_iter(BTreeSet::from_iter(changed))
+    }
+
     /// Returns a message for each kind of state that the restore will not bring back.
     pub fn omissions(&self) -> Vec<String> {
-        const NAMED_MAX: usize = 10;
         let base = self.base.unwrap_or(self.last_point());
         let mut lines = base.omissions();
         let compared = self.points.iter().rfind(|point| point.evidence.is_some());
         lines.extend(
             compared.filter(|point| point.number != base.number).and_then(Point::history_warning),
         );
-        if !self.incomplete.is_empty() {
-            let names = Vec::from_iter(self.incomplete.iter().copied().take(NAMED_MAX)).join(", ");
-            let more = match self.incomplete.len().saturating_sub(NAMED_MAX) {
-                0 => String::new(),
-                more => format!(" and {more} more"),
-            };
+        for SavedToken(record) in &self.tokens.revoked {
+            let name = &record.stored.token.name;
             lines.push(format!(
-                "these logs may lack records of the target time, because they were trimmed, \
-                 compacted or deleted between two points: {names}{more}; --point {} has any \
-                 later records",
-                self.last_point().number
+                "the access token {name:?} is left out, because it was revoked later"
             ));
-            if self.points.iter().any(|point| !point.compacted.is_empty()) {
-                let effect = "keys may be missing, and older values and deleted keys may return";
-                lines.push(format!("in a compacted log that lacks records, {effect}"));
-            }
         }
-        if self.until_ms.is_some()
-            && self.logs.values().any(|log| log.retention != Retention::default())
-        {
-            let why = "a log's retention at the target time may differ from that of any point";
-            lines.push(format!("{why}; --without-retention keeps every restored record"));
-        }
-        if self.until_ms.is_some() && self.logs.values().any(|log| log.name == KAFKA_TOPICS) {
-            let why = "Kafka's topics and offsets may not match their logs between two points";
-            lines.push(format!("{why}; prefer --point"));
-        }
-        let last = self.last_point();
-        if self.until_ms.is_some() && last.transactions.are_used {
-            let why = "a transaction may be restored only in part at a time between two points";
-            lines.push(format!("{why}; prefer --point"));
-        }
-        if self.until_ms.is_some() && last.compacted.settings != self.compactions() {
+        if self.until_ms.is_some() && self.last_point().compacted.settings != self.compactions() {
             let why = "a log is compacted by key only if it was before and after the target time";
             lines.push(format!("{why}, or if its topic says so; check it with `loggos log show`"));
-        }
-        match self.base.map(|base| base.number) {
-            _ if last.key_spaces.is_empty() => {}
-            Some(base) if base == last.number => {}
-            Some(base) => lines.push(format!(
-                "keys and leases are restored as of point {base}, not as of the target time"
-            )),
-            None => lines.push(
-                "no keys or leases are restored: no point was complete by the target time".into(),
-            ),
         }
         lines
     }

@@ -113,6 +113,11 @@ impl StoredTier {
         self.groups.iter().flat_map(|group| &group.damage).collect()
     }
 
+    /// Whether a head says that its group has used transactions.
+    pub fn has_transactions(&self) -> bool {
+        self.groups.iter().any(|group| group.has_transactions)
+    }
+
     /// The number of objects newer than the manifest heads. Their records are not restored.
     pub fn unplaced_objects(&self) -> usize {
         self.groups.iter().map(|group| group.unplaced_objects).sum()

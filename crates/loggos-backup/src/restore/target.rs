@@ -13,7 +13,9 @@ use loggos_base::{AppendConditions, FenceToken, GroupId, LogConfig, LogId, Posit
 use loggos_client::blocking::Client;
 use loggos_client::compaction::CompactedLog;
 use loggos_client::kv::DEFAULT_SPACE;
-use loggos_client::{AsRecord, ChangeOptions, LogStatus, MemberChange, ReadLevel};
+use loggos_client::{
+    AsRecord, ChangeOptions, ClientError, ErrorCode, LogStatus, MemberChange, ReadLevel,
+};
 use loggos_kafka::groups::rewind_offsets;
 use loggos_protocol::internal_logs::{
     KAFKA_GROUPS_PREFIX, KAFKA_TOPICS, RESTORE_MARKER, S2_CATALOG, is_internal,
@@ -24,6 +26,7 @@ use loggos_state::{Command, CommandKind};
 
 use super::ENDLESS_LAG_MS;
 use super::catalogs::Catalogs;
+use super::gates::{end_restore, gate_of};
 use super::marker::Marker;
 use super::plan::{Contents, RestorePlan};
 use super::read_back::ExpectedRecords;
@@ -82,7 +85,7 @@ fn warn_of_trimmed(planned: &[LogStatus], found: &BTreeMap<u32, LogStatus>) {
 /// A cluster that may be restored to.
 pub struct RestoreTarget {
     client: Client,
-    /// The homes, and then the added groups that hold restored logs. Sorted by group.
+    /// The homes, and then the added groups. Sorted by group.
     groups: Vec<GroupWriter>,
     marker: Marker,
     task: Task,
@@ -133,6 +136,7 @@ impl RestoreTarget {
             self.add_writer(group, has_misdated)?;
         }
         self.write_marker(plan)?;
+        self.close_groups(has_misdated)?;
         if plan.is_reordered
             || logs.iter().any(|log| log.record_bytes_max as usize > RECORD_BYTES_MAX)
         {
@@ -155,9 +159,8 @@ impl RestoreTarget {
             }
             made => made?,
         };
-        for log in made.values() {
-            self.add_writer(LogId(log.log).group(), has_misdated)?;
-        }
+        // A group may have been added meanwhile.
+        self.close_groups(has_misdated)?;
         check_untrimmed(logs, &made)?;
         warn_of_trimmed(logs, &made);
         let id_of = |log: u32| LogId(made[&log].log);
@@ -189,12 +192,17 @@ impl RestoreTarget {
             self.client.block_on(async |to| advance_unused_default(to, plan.revision_min).await)?;
         }
         self.client.block_on(async |to| set_revision_floor(to, plan.revision_min).await)?;
+        self.revoke_tokens(plan.revoked_tokens)?;
         self.restore_tokens(plan.access_tokens)?;
         for log in logs.iter().filter(|log| log.fence > written[&log.log].fence) {
             self.client.of_log(id_of(log.log)).fence(FenceToken(log.fence))?;
         }
         let catalogs = self.client.block_on(async |to| Catalogs::read(to, logs).await)?;
         let unreadable = catalogs.unreadable;
+        // Records may have expired while the restore was running.
+        if let Some(log) = contents.expired_logs().first().filter(|_| !plan.allows_expiry) {
+            return Err(BackupError::Expired((*log).to_owned()));
+        }
         self.apply_retentions(plan, logs, &written, catalogs)?;
         // The flush waits for any trims that the leader has already proposed.
         check_untrimmed(logs, &self.flush_and_find(logs, BackupError::Differs)?)?;
@@ -204,9 +212,7 @@ impl RestoreTarget {
             let rewound = (1..REWIND_ATTEMPTS).fold(rewind(), |last, _| last.or_else(|_| rewind()));
             rewound.map_err(|error| BackupError::Kafka(error.to_string()))?;
         }
-        if let Some(marker) = self.client.find_log(RESTORE_MARKER, ReadLevel::ReadIndex)? {
-            self.client.delete_log(LogId(marker.log))?;
-        }
+        self.client.block_on(end_restore)?;
         self.client.close();
         unreadable.map_or(Ok(()), |log| Err(BackupError::CatalogUnreadable(log)))
     }
@@ -217,6 +223,25 @@ impl RestoreTarget {
         for group in groups {
             let (group, change) = (self.client.of_group(group), TransactionChange::Expire);
             _ = group.block_on(async |group| group.change_transaction(change).await)?;
+        }
+        Ok(())
+    }
+
+    /// Gives each group a writer, and closes it to other clients.
+    fn close_groups(&mut self, has_misdated: bool) -> Result<(), BackupError> {
+        let homes = self.client.group_count()?;
+        for group in self.client.groups()? {
+            self.add_writer(group, has_misdated)?;
+            let log = LogId::of_group(group, LogId(0));
+            self.push_plain(CommandKind::CreateLog, log, &gate_of(group, homes).encode())?;
+            match self.writer_of(log).send() {
+                // A node of an earlier version enforces no gate, and refuses one in an added group.
+                Err(BackupError::Client(ClientError::Server {
+                    code: ErrorCode::BadRequest,
+                    ..
+                })) if group.0 > homes => {}
+                sent => sent?,
+            }
         }
         Ok(())
     }
@@ -446,6 +471,20 @@ impl RestoreTarget {
             self.push_creation(&config)?;
         }
         self.flush_and_find(logs, BackupError::NoRoom)
+    }
+
+    /// An earlier attempt may have created these tokens, before the set had their revocation.
+    fn revoke_tokens(&self, revoked: &[SavedToken]) -> Result<(), BackupError> {
+        if revoked.is_empty() || self.task != Task::Resume {
+            return Ok(());
+        }
+        for found in self.client.block_on(async |client| client.export_tokens().await)? {
+            if revoked.iter().any(|SavedToken(record)| record.stored.hash == found.hash) {
+                self.client
+                    .block_on(async |client| client.revoke_token(&found.token.name).await)?;
+            }
+        }
+        Ok(())
     }
 
     /// Creates the access tokens in every home. Group 0 forwards them to the added groups.

@@ -1,5 +1,5 @@
-//! Lists the logs of a group at one slot, with the records that are undecided at that slot. A backup
-//! uses this if it cannot take a cut.
+//! Lists the logs of a group at one slot, with the records that are undecided at that slot. A
+//! backup uses this if it cannot take a cut.
 //!
 //! Guarantee: the listings of [`list_paused`] have each transaction committed either in all of its
 //! groups or in none. A transaction with one participant ends in a single slot. The others have

@@ -3,7 +3,9 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use loggos_client::{ChangeOptions, Client, Epoch, GroupId, LogId, MemberChange, ReadLevel};
+use loggos_client::{
+    ChangeOptions, Client, ClientError, Epoch, ErrorCode, GroupId, LogId, MemberChange, ReadLevel,
+};
 use tokio::time::timeout;
 
 use crate::common::app::App;
@@ -52,7 +54,13 @@ async fn check_groups(app: &App) -> Result<(), ApiError> {
     }
     // An outage of group 0 must not take the nodes of the other groups out of service.
     if groups.first().is_none_or(|first| *first == GroupId(0)) {
-        client.tail(ReadLevel::ReadIndex).await?;
+        match client.tail(ReadLevel::ReadIndex).await {
+            // A node stays ready during a restore, which may reach it through a load balancer.
+            Err(ClientError::Server { code: ErrorCode::NotFounded, .. }) => {
+                client.find_log("default", ReadLevel::ReadIndex).await?;
+            }
+            tail => _ = tail?,
+        }
     }
     for chunk in groups.chunks(CHECKED_GROUPS_MAX) {
         let mut checks = Vec::new();

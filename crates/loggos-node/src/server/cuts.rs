@@ -1,5 +1,5 @@
-//! A leader's part in a backup's cut ([`loggos_protocol::cut`]): the hold on its clients' input, and
-//! the snapshots that backups are reading.
+//! A leader's part in a backup's cut ([`loggos_protocol::cut`]): the hold on its clients' input,
+//! and the snapshots that backups are reading.
 //!
 //! Owned by the [`super::Server`]. Guarantee: a hold lasts at most [`HOLD_MAX`], and clients are
 //! then served for three times as long as it has lasted.

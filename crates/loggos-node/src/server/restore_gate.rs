@@ -29,6 +29,8 @@ pub(super) fn passes_gate(logs: &Logs, request: &Request<'_>) -> bool {
         Request::Append { records: 0, conditions, .. } if conditions.fence.is_none() => true,
         Request::Append { block, .. } if spanning::split_header(block).is_some() => false,
         Request::ChangeKeys { .. } | Request::QueryKeys { .. } => false,
+        // A log may be in the restore's way. If the restore needs the log, it notices the loss.
+        Request::DeleteLog { .. } => true,
         Request::CreateLog { name, .. } => is_left_alone(name),
         _ => {
             request.log().is_none_or(|log| logs.name(log.within_group()).is_some_and(is_left_alone))

@@ -4,8 +4,8 @@
 //! to a time can tell which records had not committed by then. It is not part of the replicated
 //! state: a replica that loads a checkpoint begins a new one.
 //!
-//! Guarantee: [`Journal::after`] returns every commit that it is asked for, or says up to which time
-//! some are missing.
+//! Guarantee: [`Journal::after`] returns every commit that it is asked for, or says up to which
+//! time some are missing.
 
 use std::collections::VecDeque;
 

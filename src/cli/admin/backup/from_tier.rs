@@ -6,6 +6,7 @@ use loggos_backup::{Contents, StoredTier};
 use serde::Serialize;
 use serde_json::json;
 
+use super::objections::{Objection, named};
 use super::{check_target, connect_to_target, failed, progress, write_plan};
 use crate::cli::args::RestoreArgs;
 use crate::cli::error::{CliError, Exit};
@@ -23,6 +24,7 @@ struct LogReport<'a> {
 pub(super) fn restore(url: &str, args: &RestoreArgs) -> Result<(), CliError> {
     let tier = StoredTier::open(url, args.allow_gaps).map_err(failed)?;
     let plan = if args.without_retention { tier.plan().without_retention() } else { tier.plan() };
+    let plan = plan.allowing_expiry(args.apply_retention);
     let target = connect_to_target(args)?.map(|(client, marker)| {
         tier.check_foreign_to(&client).map_err(failed)?;
         check_target(client, marker, &plan, args)
@@ -67,18 +69,8 @@ pub(super) fn restore(url: &str, args: &RestoreArgs) -> Result<(), CliError> {
         "warning: a tier has no keys or access tokens, and none of the records that were still on \
          the disks (at least {untiered}); new records will reuse their positions"
     );
-    let has_compacted = tier.logs().any(|(_, log)| log.compaction.is_some());
-    if has_compacted {
-        note!(
-            "warning: a compacted log gets back only the records that were tiered before its \
-             compaction began, so keys may be missing, and older values and deleted keys may return"
-        );
-    }
-    if has_compacted || contents.logs.iter().any(|log| log.retention != Default::default()) {
-        let why = "the tier may lack the latest changes to a log's retention or compaction";
-        super::warn_of(&[format!("{why}; --without-retention keeps every restored record")]);
-    }
-    let mut output = write_plan(target, &plan, &contents, "the tier")?;
+    let objections = objections_to(&tier, &contents, args);
+    let mut output = write_plan(target, (&plan, &contents), objections, args)?;
     if args.json {
         output.json(&json!({
             "cluster_id": tier.cluster_id,
@@ -90,6 +82,26 @@ pub(super) fn restore(url: &str, args: &RestoreArgs) -> Result<(), CliError> {
         output.write(table(&logs).as_bytes())?;
     }
     output.flush()
+}
+
+fn objections_to(tier: &StoredTier, contents: &Contents, args: &RestoreArgs) -> Vec<Objection> {
+    let mut found = Vec::new();
+    let logs = tier.logs().map(|(_, log)| log);
+    let tables = logs.filter(|log| log.compaction.is_some() && log.tiered_end < log.tail);
+    if let names @ [_, ..] = &Vec::from_iter(tables.map(|log| log.config.name.as_str()))[..] {
+        let effect = format!(
+            "these compacted logs get back only the records that were tiered before their \
+             compaction began, so keys may be missing, and older values and deleted keys may \
+             return: {}",
+            named(names)
+        );
+        found.push(Objection::gaps(effect, args));
+    }
+    // In the tier of an earlier version, only the gaps of aborted records reveal transactions.
+    if tier.has_transactions() || contents.has_aborts() {
+        found.push(Objection::torn("each log ends at its last tiered record", args));
+    }
+    found
 }
 
 fn log_reports<'a>(tier: &StoredTier, contents: &'a Contents) -> Vec<LogReport<'a>> {

@@ -16,7 +16,9 @@ fn key_whose_tombstone_expired_between_two_points_stays_deleted() {
     wait_until_left(&log, &[2, 6]);
     backup(&source, &set);
 
-    for (flags, left) in [(&[][..], &[2, 6][..]), (&["--until", &until], &[1, 2, 3])] {
+    for (flags, left) in
+        [(&[][..], &[2, 6][..]), (&["--until", &until, "--allow-gaps"], &[1, 2, 3])]
+    {
         let target = Cluster::start(1);
         assert_eq!(restore(&target, &set, flags), Some(0));
         assert_eq!(restore(&target, &set, &[flags, &["--resume"]].concat()), Some(0));
@@ -41,7 +43,7 @@ fn restore_to_a_time_undoes_compaction_and_deletion() {
     source.command("log delete prices --yes").unwrap();
     backup(&source, &set);
 
-    assert_eq!(restore(&target, &set, &["--until", &until]), Some(0));
+    assert_eq!(restore(&target, &set, &["--until", &until, "--allow-gaps"]), Some(0));
     write(&open(&target, "prices"), "aaa");
     wait_until_left(&open(&target, "prices"), &[2]);
     assert_eq!(positions(&open(&target, "events")), [0, 1, 2]);
@@ -84,8 +86,9 @@ fn restore_to_a_time_keeps_the_higher_limit_of_a_cleaned_log() {
     write(&log, "bb");
     wait_until_left(&log, &[0, 2]);
     backup(&source, &set);
-    let warnings = messages(&command(&target, &["restore", "--from", &set, "--until", &until]), 0);
-    assert!(warnings.contains("older values and deleted keys may return"), "{warnings}");
+    let refusal = messages(&command(&target, &["restore", "--from", &set, "--until", &until]), 3);
+    assert!(refusal.contains("older values and deleted keys may then return"), "{refusal}");
+    assert_eq!(restore(&target, &set, &["--until", &until, "--allow-gaps"]), Some(0));
     let restored = target.client().find_log("prices", ReadLevel::ReadIndex).unwrap().unwrap();
     assert_eq!(restored.retention.age_s, Some(7200));
 }

@@ -9,6 +9,8 @@ use crate::apis::kafka::client::{self as kafka, Kafka};
 use crate::harness::free_ports;
 use crate::harness::segments::flip_file;
 
+pub(super) const ALLOW_TORN: &str = "--allow-torn-transactions";
+
 /// Gives the cluster a tier that it describes often, and returns its directory.
 pub(super) fn set_tier(cluster: &Cluster) -> String {
     let tier = format!("{}/tier", cluster.dir.path().display());
@@ -29,7 +31,7 @@ pub(super) fn wait_until_stored(tier: &str, name: &str, [first, tail, last_known
     });
 }
 
-fn files(path: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
+pub(super) fn files(path: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     match fs::read_dir(path) {
         Ok(entries) => entries.flat_map(|entry| files(&entry.unwrap().path())).collect(),
         Err(_) => BTreeMap::from([(path.to_owned(), fs::read(path).unwrap())]),
@@ -173,7 +175,7 @@ fn restore_after_snapshot(mut source: Cluster, tier: &str) -> String {
 
 pub(super) fn restored_shard(tier: &str) -> String {
     let target = Cluster::start(1);
-    target.command(&format!("restore --from-tier {tier}")).unwrap();
+    target.command(&format!("restore --from-tier {tier} {ALLOW_TORN}")).unwrap();
     target.command(&format!("read --log {SHARD}")).unwrap()
 }
 

@@ -5,7 +5,7 @@ use crate::apis::kafka::client::Kafka;
 use crate::harness::free_ports;
 use crate::harness::http::{get, send, try_request, wait_until_ready};
 
-const MARKER: &str = "loggos/restore-in-progress";
+pub(super) const MARKER: &str = "loggos/restore-in-progress";
 
 /// Returns the HTTP and Kafka addresses too.
 fn with_gateways() -> (Cluster, String, String) {
@@ -35,7 +35,9 @@ fn gateways_leave_the_catalogs_alone_until_an_interrupted_restore_has_ended() {
     assert_eq!(restore(&target, &folder(&source), &["--resume"]), Some(4));
     assert_eq!(get(&http, "/v1/basins").status, 503);
     kafka.fetch("clicks", 0).unwrap_err();
-    let (original, partial) = (contents(&source), contents(&target));
+    let options = loggos_client::ClientOptions::default().for_restore();
+    let restore_client = Client::connect([target.targets()], options).unwrap();
+    let (original, partial) = (contents(&source), contents_for(&restore_client));
     assert!(partial.contains_key(MARKER));
     target.command("status --check healthy").unwrap_err();
     assert!(target.command("status").unwrap().contains("a restore is unfinished"));
@@ -81,16 +83,19 @@ fn restore_is_not_resumed_from_a_point_before_a_trim_or_with_another_age() {
     log.trim(Position(1), None).unwrap();
     backup(&source, &set);
     create(&target.client(), "last").fence(FenceToken(1)).unwrap();
-    let marker = create(&target.client(), MARKER);
+    create(&target.client(), MARKER);
     assert_eq!(restore(&target, &set, &["--resume"]), Some(4));
     let resumed = command(&target, &["restore", "--from", &set, "--resume", "--point", "1"]);
     assert!(messages(&resumed, 3).contains("with --point 2"));
 
-    marker.delete_log(marker.log()).unwrap();
+    target.command("restore --abandon").unwrap();
     create(&target.client(), MARKER);
     // The fence interrupts each attempt that is not refused.
     for (age, code) in [("1ms", 4), ("2ms", 3), ("1ms", 4)] {
-        let resumed = command(&target, &["restore", "--from", &set, "--resume", "--until", age]);
+        let resumed = command(
+            &target,
+            &["restore", "--from", &set, "--resume", "--allow-gaps", "--until", age],
+        );
         assert_eq!(messages(&resumed, code).contains("with --until"), code == 3);
     }
 }

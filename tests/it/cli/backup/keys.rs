@@ -10,7 +10,7 @@ use loggos_client::kv::{
 use loggos_client::recipes::Lock;
 
 use super::{backup, command, contents, create, first_point, folder, messages, restore, started};
-use crate::harness::{Cluster, loggos, wait_for};
+use crate::harness::{Cluster, loggos, secure, wait_for};
 
 const HOUR: Duration = Duration::from_hours(1);
 
@@ -146,8 +146,9 @@ fn restore_to_a_time_has_earlier_keys_and_revisions_above_the_later_fences() {
     let fence = (0..3).map(|_| use_lock(&source)).max().expect("three tokens");
     orders.fence(fence).expect("it leads");
     backup(&source, &set);
-    let said = messages(&command(&target, &["restore", "--from", &set, "--until", &until]), 0);
-    assert!(said.contains("keys and leases are restored as of point 1"), "{said}");
+    let said = messages(&command(&target, &["restore", "--from", &set, "--until", &until]), 3);
+    assert!(said.contains("key spaces have changed between two points"), "{said}");
+    assert_eq!(restore(&target, &set, &["--until", &until, "--allow-gaps"]), Some(0));
     assert_eq!(state(&target, "default").2[0].value, "blue");
     assert!(use_lock(&target) > fence);
 }
@@ -166,9 +167,13 @@ fn restore_of_keys_is_resumed_after_it_and_the_leader_were_killed() {
     let args = ["restore", "--from", &set, "--target", &target.targets()];
     let first = loggos().args(args).args(flags).stdout(Stdio::null()).spawn();
     let mut first = first.expect("it starts");
+    let options = secure::options().for_restore();
+    let watcher = loggos_client::blocking::Client::connect(target.targets().split(','), options);
+    let watcher = watcher.expect("it runs");
     wait_for("it has begun", || {
-        let status = in_space(&target, "default", async |space| space.status().await);
-        (status.value.bytes > 0).then_some(())
+        let status =
+            watcher.block_on(async |to| KeySpace::open(to, "default").await?.status().await);
+        (status.expect("it leads").value.bytes > 0).then_some(())
     });
     first.kill().expect("it is our child");
     first.wait().expect("it is our child");

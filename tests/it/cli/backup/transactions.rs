@@ -6,7 +6,8 @@ use loggos_protocol::transaction::{Claim, Ending, TransactionChange, Transactor}
 use loggos_protocol::{ErrorCode, Request, RequestId};
 
 use super::from_tier::{
-    SHARD, restored_shard, set_tier, wait_until_stored, with_tiered_shard, write_head,
+    ALLOW_TORN, SHARD, files, restored_shard, set_tier, wait_until_stored, with_tiered_shard,
+    write_head,
 };
 use super::trims::{BULK, backup_around, while_repeating};
 use super::*;
@@ -94,6 +95,58 @@ fn now_ms() -> String {
     std::time::UNIX_EPOCH.elapsed().unwrap().as_millis().to_string()
 }
 
+/// A time after all that has happened, and before all that will.
+fn a_moment() -> String {
+    let moment = now_ms();
+    wait_for("the clock advances", || (now_ms() > moment).then_some(()));
+    moment
+}
+
+#[test]
+fn restore_to_a_time_selects_transactions_by_their_commit() {
+    let source = started(1, "2");
+    let (set, (names, logs)) = (folder(&source), pair(&source));
+    let before_the_point = Open::with(&logs, "slow");
+    backup(&source, &set);
+    Open::with(&logs, "early").end(true);
+    let late = Open::with(&logs, "late");
+    logs.iter().for_each(|log| _ = log.append(&["plain"]).unwrap());
+    let until = a_moment();
+    logs[0].block_on(async |log| {
+        log.queue_in_transaction(late.user, Default::default(), &["rest"]).await.await.unwrap();
+    });
+    late.end(true);
+    before_the_point.end(true);
+    backup(&source, &set);
+    let target = restored(&set, &["--until", &until]);
+    assert_eq!(names.map(|name| listed(&target, name)), ["1:early 3:plain"; 2]);
+    assert_eq!(restore(&target, &set, &["--until", &until, "--resume"]), Some(0));
+
+    // An earlier version saved no commit times.
+    let set = format!("{set}-2");
+    backup(&source, &set);
+    let mut point = first_point(&set);
+    point["transactions"]["commits"].take();
+    replace_first_point(&set, &point);
+    let target = Cluster::start(1);
+    let said = messages(&command(&target, &["restore", "--from", &set, "--until", &until]), 3);
+    assert!(said.contains(ALLOW_TORN), "{said}");
+    assert_eq!(restore(&target, &set, &["--until", &until, ALLOW_TORN]), Some(0));
+}
+
+#[test]
+fn tier_with_transactions_is_restored_only_with_a_flag() {
+    let source = started(1, "2");
+    let ((names, logs), tier) = (pair(&source), set_tier(&source));
+    source.command(&format!("log set {} --local-retention-age none", names[1])).unwrap();
+    Open::with(&logs, "torn").end(true);
+    wait_until_stored(&tier, names[0], [0, 1, 1]);
+    let target = Cluster::start(1);
+    let said = messages(&command(&target, &["restore", "--from-tier", &tier]), 3);
+    assert!(said.contains(ALLOW_TORN), "{said}");
+    target.command(&format!("restore --from-tier {tier} {ALLOW_TORN}")).unwrap();
+}
+
 #[test]
 fn open_transaction_is_left_out_of_one_point_and_whole_in_the_next() {
     secure::choose(None);
@@ -114,8 +167,9 @@ fn open_transaction_is_left_out_of_one_point_and_whole_in_the_next() {
 
     slow.end(true);
     doomed.end(false);
-    let until = now_ms();
-    wait_for("the clock advances", || (now_ms() > until).then_some(()));
+    // A read waits for the outcomes.
+    names.iter().for_each(|name| _ = records(&source, name));
+    let until = a_moment();
     logs.iter().for_each(|log| _ = log.append(&["late"]).unwrap());
     assert_eq!(backup(&source, &set)["records"], 8, "from the stable positions on");
     assert_eq!(backup(&source, &set)["records"], 0);
@@ -144,9 +198,7 @@ fn points_have_whole_transactions_while_others_commit() {
 }
 
 #[test]
-fn point_has_whole_transactions_after_its_first_pause_has_lapsed() {
-    // The backup pauses group 0, and then waits for longer than that pause lasts: until this pause
-    // of group 1 and the rest after it are over.
+fn point_has_whole_transactions_while_an_older_backup_pauses_the_commits() {
     check_points(1, |client| {
         change(&client.of_group(loggos_client::GroupId(1)), TransactionChange::Pause(7));
     });
@@ -206,7 +258,7 @@ fn transaction_that_commits_during_the_copy_is_not_torn() {
         let output = backup_around(&source, &[], || {
             open.end(true);
             if compacts {
-                source.command(&format!("log set large {EAGER}")).unwrap();
+                source.command(&format!("log set large --yes {EAGER}")).unwrap();
                 wait_for("the sweep", || (listed(&source, "large") == "5:new").then_some(()));
             }
         });
@@ -229,7 +281,10 @@ fn restore_to_a_time_undoes_a_trim_beyond_the_stable_position() {
     open.end(true);
     logs[0].trim(Position(2), None).unwrap();
     backup(&source, &set);
-    assert_eq!(listed(&restored(&set, &["--until", &until]), "a"), "0:plain 2:behind");
+    assert_eq!(
+        listed(&restored(&set, &["--until", &until, "--allow-gaps"]), "a"),
+        "0:plain 2:behind"
+    );
     assert_eq!(listed(&restored(&set, &[]), "a"), "2:behind");
 }
 
@@ -264,7 +319,7 @@ fn gaps_of_aborted_records_pass_through_tiers() {
     for source_flags in [["--from", &set], ["--from", &through_nodes], ["--from-tier", &tier]] {
         let target = Cluster::start(1);
         set_tier(&target);
-        messages(&command(&target, &[&["restore"][..], &source_flags].concat()), 0);
+        messages(&command(&target, &[&["restore", ALLOW_TORN][..], &source_flags].concat()), 0);
         for name in names {
             target.wait_until_all_tiered(name);
             assert_eq!(listed(&target, name), EXPECTED);
@@ -283,7 +338,7 @@ fn copy_of_a_catalog_gets_the_records_that_were_undecided_when_it_was_made() {
         let tail = logs[0].append(&[body]).unwrap().first.0 + 1;
         wait_until_stored(&tier, SHARD, [0, tail, tail]);
         let target = Cluster::start(1);
-        messages(&command(&target, &["restore", "--from-tier", &tier]), 0);
+        messages(&command(&target, &["restore", "--from-tier", &tier, ALLOW_TORN]), 0);
         listed(&target, SHARD)
     };
     logs[0].append(&["plain"]).unwrap();
@@ -305,8 +360,14 @@ fn gap_in_the_copy_of_a_catalog_does_not_hide_a_tiered_record() {
     // A new catalog causes a refresh of all copies.
     create(&source.client(), "loggos/kafka/groups/1");
     write_head(&source);
+    let heads =
+        || files(tier.as_ref()).into_keys().filter(|of| of.extension() == Some("head".as_ref()));
+    let earlier = BTreeSet::from_iter(heads());
     slow.end(true);
     source.wait_until_all_tiered(SHARD);
     source.kill_node(0);
     assert_eq!(restored_shard(&tier), "first\nslow\n");
+
+    heads().filter(|of| !earlier.contains(of)).for_each(|of| std::fs::remove_file(of).unwrap());
+    assert_eq!(restored_shard(&tier), "first\nslow\n", "even if the last head was never written");
 }

@@ -55,7 +55,12 @@ fn backup_restores_whole() {
     secure::choose(None);
     for release in RELEASES_WITH_PLACEMENT {
         let (dir, cluster) = (unpack(release), Cluster::start(1));
-        cluster.command(&format!("restore --from {}/placed-backup", dir.path().display())).unwrap();
+        cluster
+            .command(&format!(
+                "restore --from {}/placed-backup --apply-retention",
+                dir.path().display()
+            ))
+            .unwrap();
         check_contents(&cluster);
     }
 }
@@ -65,7 +70,9 @@ fn tier_restores_its_records() {
     secure::choose(None);
     for release in RELEASES_WITH_PLACEMENT {
         let (dir, cluster) = (unpack(release), Cluster::start(1));
-        let restore = format!("restore --from-tier {}/placed-tier", dir.path().display());
+        // Its compacted log was never tiered.
+        let flags = "--allow-gaps --allow-torn-transactions --apply-retention";
+        let restore = format!("restore --from-tier {}/placed-tier {flags}", dir.path().display());
         cluster.command(&restore).unwrap();
         for log in ["spread-1", "spread-2"] {
             assert_eq!(ask(&cluster, &format!("read {log}")), lines(1..=50));

@@ -46,9 +46,6 @@ pub(super) async fn take(
             Err(ClientError::Server { code: ErrorCode::Unsupported, .. }) => {
                 return Err(CopyError::NoCut("a leader runs an earlier version".to_owned()));
             }
-            Err(ClientError::Server { code: ErrorCode::Denied, text }) => {
-                return Err(CopyError::NoCut(text));
-            }
             snapshots => snapshots?,
         };
         match snapshots {

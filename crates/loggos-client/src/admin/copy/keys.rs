@@ -52,7 +52,7 @@ impl SpaceReader {
     /// The names of the group's key spaces, sorted.
     ///
     /// # Errors
-    /// See [`SpaceReader::is_overtaken`]. A node that is too old to list them reports a bad request.
+    /// See [`SpaceReader::is_overtaken`]. A node that cannot list them reports a bad request.
     pub async fn names(&self) -> Result<Vec<String>, KvError> {
         let name = |kv: &KeyValue| String::from_utf8_lossy(&kv.key).into_owned();
         match self.query(QueryRequest::list_spaces()).await? {

@@ -22,11 +22,6 @@ use crate::wire::{ErrorCode, ReadLevel, RequestId};
 /// For how long one request postpones compaction by key. A running backup repeats it.
 const POSTPONEMENT: Duration = Duration::from_secs(20);
 
-fn check_reads_all(token: Option<&Token>) -> Result<(), RequestError> {
-    let refused = token.filter(|token| !token.permits(Action::Read, "*"));
-    refused.map_or(Ok(()), |token| Err(denied(token, "read every log")))
-}
-
 impl Server {
     pub(super) fn on_cut_request<I: Io>(
         &mut self,
@@ -36,12 +31,12 @@ impl Server {
     ) -> Result<(), RequestError> {
         let (conn, now) = (caller.handle.conn, caller.now);
         let token = self.authorizer.token_of(&self.node, caller.principal)?;
+        if let Some(token) = token.filter(|token| !token.permits(Action::Read, "*")) {
+            return Err(denied(token, "read every log"));
+        }
         let reply = match asked {
             CutRequest::Prepare => None,
-            CutRequest::Hold(cut) => {
-                check_reads_all(token)?;
-                Some(self.hold_input(caller, cut))
-            }
+            CutRequest::Hold(cut) => Some(self.hold_input(caller, cut)),
             CutRequest::Take(take) => {
                 let applied = self.node.machine().applied();
                 let is_valid = self.tenure() == Some(take.tenure)
@@ -61,7 +56,6 @@ impl Server {
                 Some(self.cuts.renew(now, conn).map_or(CutReply::Lapsed, |_| CutReply::Done))
             }
             CutRequest::PostponeCleaning(is_on) => {
-                check_reads_all(token)?;
                 self.node.gate().check_leader()?;
                 self.node.postpone_cleaning(if is_on { POSTPONEMENT } else { Duration::ZERO });
                 Some(CutReply::Done)
@@ -124,10 +118,6 @@ impl Server {
         if machine.logs().is_being_restored() {
             return Err(unfinished_restore());
         }
-        let has_transactions = machine.coordinator().is_some();
-        if has_transactions {
-            check_reads_all(token)?;
-        }
         let for_client = |written: Written| Written {
             log: self.numbers.for_clients(LogId(written.log)).0,
             ..written
@@ -145,7 +135,7 @@ impl Server {
         let (slot, logs) = self.logs_for_backup(token);
         let listing = CutPage {
             slot,
-            has_transactions,
+            has_transactions: machine.coordinator().is_some(),
             forgotten_ms,
             logs,
             undecided: undecided.map(for_client).collect(),
