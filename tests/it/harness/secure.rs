@@ -21,6 +21,7 @@ const ALWAYS_PLAIN: [&str; 22] = [
     "bench",
     "deprecated_client",
     "examples",
+    "exposure",
     "forged",
     "http",
     "identity",
@@ -35,7 +36,6 @@ const ALWAYS_PLAIN: [&str; 22] = [
     "silent_flows",
     "stops",
     "stored_data",
-    "strangers",
     "upgrade",
     "without_io_uring",
 ];

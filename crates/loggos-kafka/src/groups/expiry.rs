@@ -11,10 +11,12 @@ use loggos_gateway_common::kafka::topics::CATALOG_LOG;
 
 use crate::topics::{Topic, read_partitions};
 
-/// For each topic that was looked up, its id and the first offset of each partition. `None` means
-/// that the topic does not exist.
+/// A topic's id, and the first offset of each partition.
+type TopicStart = (u128, BTreeMap<i32, u64>);
+
+/// The topics that were looked up. `None` means that the topic does not exist.
 #[derive(Debug, Default)]
-pub(super) struct Starts(pub BTreeMap<String, Option<(u128, BTreeMap<i32, u64>)>>);
+pub(super) struct Starts(pub BTreeMap<String, Option<TopicStart>>);
 
 impl Starts {
     pub(super) async fn read(
