@@ -199,12 +199,6 @@ impl Point {
         lines.extend(
             left_out.shortcomings().iter().map(|what| format!("point {number} lacks {what}")),
         );
-        if !self.is_cut && (self.slots().len() > 1 || !self.key_spaces.is_empty()) {
-            lines.push(format!(
-                "point {number} has saved its groups and key spaces one after another, so it may \
-                 have a write without an earlier one"
-            ));
-        }
         if self.transactions.are_used {
             lines.push(format!(
                 "point {number} lacks the transactional ids, and the records of open transactions: \
@@ -220,6 +214,11 @@ impl Point {
                 .to_owned(),
         );
         lines
+    }
+
+    /// Whether the point has saved several groups or key spaces one after another.
+    pub(crate) fn is_skewed(&self) -> bool {
+        !self.is_cut && (self.slots().len() > 1 || !self.key_spaces.is_empty())
     }
 
     /// Writes the point to the set, and then updates `latest`.

@@ -246,6 +246,7 @@ fn write_plan(
     objections::settle(objections, writes)?;
     let mut output = Output::stdout();
     if let Some(target) = target {
+        target.check_again(plan).map_err(failed)?;
         let only_compares = target.only_compares();
         if only_compares {
             note!("the cluster has no unfinished restore, so it is only compared with {source}");

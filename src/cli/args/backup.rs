@@ -79,6 +79,10 @@ pub(crate) struct RestoreArgs {
     /// Go on although --until or --from-tier may restore only a part of a transaction
     #[arg(long)]
     pub allow_torn_transactions: bool,
+    /// Go on although the result may have a write without an earlier one, such as a consumer's
+    /// offset without its output
+    #[arg(long)]
+    pub allow_skew: bool,
     /// Give the present time to records that are dated more than an hour in the future
     #[arg(long)]
     pub redate: bool,

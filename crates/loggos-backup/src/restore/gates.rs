@@ -13,15 +13,16 @@ pub(super) fn gate_of(group: GroupId, homes: u16) -> LogConfig {
 
 /// Opens the cluster to all clients, and ends its restore. Returns whether one was unfinished.
 pub async fn end_restore(client: &Client) -> Result<bool, ClientError> {
-    let homes = client.group_count().await?;
+    let (homes, mut was_closed) = (client.group_count().await?, false);
     for group in client.groups().await? {
         let name = gate_of(group, homes).name;
         if let Some(gate) = client.of_group(group).find_own_log(&name).await? {
             client.delete_log(LogId(gate.log)).await?;
+            was_closed = true;
         }
     }
     let Some(marker) = client.find_log(RESTORE_MARKER, ReadLevel::ReadIndex).await? else {
-        return Ok(false);
+        return Ok(was_closed);
     };
     client.delete_log(LogId(marker.log)).await?;
     Ok(true)

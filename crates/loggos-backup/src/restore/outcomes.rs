@@ -31,6 +31,8 @@ pub(super) struct Outcomes {
     included_ends: BTreeMap<u32, u64>,
     /// A point that lacks commits which matter.
     pub uninformed_point: Option<usize>,
+    /// Whether a transaction had committed in time to a log that no point has.
+    pub has_unsaved_log: bool,
 }
 
 impl Outcomes {
@@ -49,8 +51,12 @@ impl Outcomes {
             point.transactions.commits.as_ref().map_or(Ok(Vec::new()), |of| of.read(store))
         };
         let (in_base, mut commits) = (base.map(read).transpose()?.unwrap_or_default(), Vec::new());
+        // A log that was created and deleted between two points is in neither.
+        let saved = BTreeSet::from_iter(base.into_iter().chain(later).flat_map(Point::log_ids));
         for point in later {
-            let is_left_out = |log| short.get(&log).is_some_and(|from| *from <= point.number);
+            let is_left_out = |log| {
+                !saved.contains(&log) || short.get(&log).is_some_and(|from| *from <= point.number)
+            };
             commits.extend(read(point)?.into_iter().map(|of| (of, is_left_out(of.log))));
         }
         let (outcomes, needed_from_ms) = Outcomes::select(&in_base, &commits, until_ms);
@@ -63,6 +69,9 @@ impl Outcomes {
         };
         Ok(Outcomes {
             uninformed_point: later.iter().rfind(lacks_commits).map(|of| of.number),
+            has_unsaved_log: commits
+                .iter()
+                .any(|(of, _)| of.ended_ms <= until_ms && !saved.contains(&of.log)),
             ..outcomes
         })
     }

@@ -245,6 +245,21 @@ impl<'a> Selection<'a> {
         self.incomplete.iter().copied().collect()
     }
 
+    /// Whether transactions are left out because they wrote to a log that no point has.
+    pub fn lacks_a_log(&self) -> bool {
+        self.outcomes.has_unsaved_log
+    }
+
+    /// Whether the set ends before the target time.
+    pub fn is_too_late(&self) -> bool {
+        self.until_ms.is_some_and(|until_ms| self.newest.ended_ms < until_ms)
+    }
+
+    /// The point to be restored, if it may have a write without an earlier one.
+    pub fn skewed_point(&self) -> Option<usize> {
+        self.base.filter(|base| base.is_skewed()).map(|base| base.number)
+    }
+
     /// The key spaces that have changed between the points around the target time. They are
     /// restored as of the earlier one, if there is one.
     pub fn outdated_key_spaces(&self) -> Vec<&str> {

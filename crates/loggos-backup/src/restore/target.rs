@@ -119,6 +119,14 @@ impl RestoreTarget {
         self.task == Task::Compare
     }
 
+    /// Checks the cluster again, because clients may have written while the source was verified.
+    pub fn check_again(&self, plan: &RestorePlan<'_>) -> Result<(), BackupError> {
+        let resumes = self.task != Task::Begin;
+        self.client
+            .block_on(async |to| choose_task(to, &self.marker, plan, resumes).await)
+            .map(drop)
+    }
+
     /// Writes the plan to the cluster. `contents` is the result of [`RestorePlan::verify`].
     pub fn restore(
         mut self,

@@ -3,11 +3,9 @@
 //! A restore first gives each group a log named with [`RESTORE_GATE_PREFIX`], and deletes these
 //! logs last. The gate is thus replicated, and holds for every interface, because gateways are
 //! ordinary clients. A replica that has applied a restored record has also applied the gate.
-//!
-//! [`RESTORE_GATE_PREFIX`]: loggos_protocol::internal_logs::RESTORE_GATE_PREFIX
 
 use loggos_base::Token;
-use loggos_protocol::internal_logs::describes_brokers;
+use loggos_protocol::internal_logs::{RESTORE_GATE_PREFIX, RESTORE_MARKER, describes_brokers};
 use loggos_protocol::spanning;
 use loggos_state::Logs;
 
@@ -30,7 +28,9 @@ pub(super) fn passes_gate(logs: &Logs, request: &Request<'_>) -> bool {
         Request::Append { block, .. } if spanning::split_header(block).is_some() => false,
         Request::ChangeKeys { .. } | Request::QueryKeys { .. } => false,
         // A log may be in the restore's way. If the restore needs the log, it notices the loss.
-        Request::DeleteLog { .. } => true,
+        Request::DeleteLog { log, .. } => logs
+            .name(log.within_group())
+            .is_none_or(|name| name != RESTORE_MARKER && !name.starts_with(RESTORE_GATE_PREFIX)),
         Request::CreateLog { name, .. } => is_left_alone(name),
         _ => {
             request.log().is_none_or(|log| logs.name(log.within_group()).is_some_and(is_left_alone))

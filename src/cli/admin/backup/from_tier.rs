@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use loggos_backup::{Contents, StoredTier};
+use loggos_protocol::internal_logs::is_internal;
 use serde::Serialize;
 use serde_json::json;
 
@@ -69,7 +70,16 @@ pub(super) fn restore(url: &str, args: &RestoreArgs) -> Result<(), CliError> {
         "warning: a tier has no keys or access tokens, and none of the records that were still on \
          the disks (at least {untiered}); new records will reuse their positions"
     );
-    let objections = objections_to(&tier, &contents, args);
+    let mut objections = objections_to(&tier, &contents, args);
+    let is_behind_another = |log: &&LogReport<'_>| {
+        log.tail < log.last_known_tail
+            && !is_internal(log.name)
+            && logs.iter().any(|other| other.name != log.name && other.first < other.tail)
+    };
+    if let Some(log) = logs.iter().find(is_behind_another) {
+        let why = format!("the newest records of {:?} were not tiered yet", log.name);
+        objections.push(Objection::skew(&why, args));
+    }
     let mut output = write_plan(target, (&plan, &contents), objections, args)?;
     if args.json {
         output.json(&json!({

@@ -21,6 +21,16 @@ impl Objection {
         }
     }
 
+    pub(super) fn skew(why: &str, args: &RestoreArgs) -> Objection {
+        Objection {
+            effect: format!(
+                "the result may have a write without an earlier one, such as a consumer's offset \
+                 without its output, because {why}"
+            ),
+            remedy: (!args.allow_skew).then_some("add --allow-skew to accept that"),
+        }
+    }
+
     pub(super) fn torn(why: &str, args: &RestoreArgs) -> Objection {
         let remedy = "add --allow-torn-transactions to accept that";
         Objection {
@@ -48,6 +58,21 @@ pub(super) fn of_selection(selection: &Selection<'_>, args: &RestoreArgs) -> Vec
             named(logs)
         );
         found.push(Objection::gaps(effect, args));
+    }
+    if selection.lacks_a_log() {
+        let effect = "a log was created and deleted between two points, so neither has it. The \
+                      transactions that wrote to it are left out";
+        found.push(Objection::gaps(effect.to_owned(), args));
+    }
+    if selection.is_too_late() {
+        let effect = format!(
+            "the set ends with point {later}, before the time of --until, and lacks whatever was \
+             written since. Take another backup first, or omit --until"
+        );
+        found.push(Objection::gaps(effect, args));
+    }
+    if let Some(point) = selection.skewed_point() {
+        found.push(Objection::skew(&format!("point {point} is no consistent cut"), args));
     }
     if let spaces @ [_, ..] = &selection.outdated_key_spaces()[..] {
         let effect = format!(

@@ -103,6 +103,27 @@ fn a_moment() -> String {
 }
 
 #[test]
+fn restore_to_a_time_refuses_what_no_point_has() {
+    let source = started(1, "2");
+    let set = folder(&source);
+    backup(&source, &set);
+    let (names, logs) = pair(&source);
+    Open::with(&logs, "both").end(true);
+    let until = a_moment();
+    source.command(&format!("log delete {} --yes", names[1])).unwrap();
+    backup(&source, &set);
+    a_moment();
+
+    let target = Cluster::start(1);
+    for (until, why) in [(&until, "created and deleted"), (&a_moment(), "the set ends")] {
+        let said = messages(&command(&target, &["restore", "--from", &set, "--until", until]), 3);
+        assert!(said.contains(why), "{said}");
+    }
+    assert_eq!(restore(&target, &set, &["--until", &until, "--allow-gaps"]), Some(0));
+    assert_eq!(listed(&target, names[0]), "");
+}
+
+#[test]
 fn restore_to_a_time_selects_transactions_by_their_commit() {
     let source = started(1, "2");
     let (set, (names, logs)) = (folder(&source), pair(&source));
