@@ -31,14 +31,14 @@ impl Hosts {
         options: &GatewayOptions,
         extra: &ExtraOptions,
     ) -> io::Result<Hosts> {
-        if extra.is_insecure || is_insecure_by_environment() {
-            return Ok(Hosts::Any);
-        }
         let protection = Protection {
             has_tls: options.https.as_ref().is_some_and(|of| of.is_required || of.verifies_clients),
             has_tokens: options.client.token.is_some(),
         };
         if !address.ip().to_canonical().is_loopback() {
+            if extra.is_insecure || is_insecure_by_environment() {
+                return Ok(Hosts::Any);
+            }
             protection.check(address).map_err(|exposed| {
                 let why = format!("{exposed}; set `ExtraOptions::is_insecure` to allow that");
                 io::Error::new(io::ErrorKind::PermissionDenied, why)
@@ -99,7 +99,9 @@ mod tests {
             let extra = ExtraOptions { is_insecure, ..ExtraOptions::default() };
             Hosts::for_listener(address.parse().unwrap(), &GatewayOptions::default(), &extra)
         };
-        assert!(matches!(start("127.0.0.1:1", false), Ok(Hosts::Local(_))));
+        for is_insecure in [false, true] {
+            assert!(matches!(start("127.0.0.1:1", is_insecure), Ok(Hosts::Local(_))));
+        }
         assert!(start("0.0.0.0:1", false).is_err());
         assert!(matches!(start("0.0.0.0:1", true), Ok(Hosts::Any)));
     }
