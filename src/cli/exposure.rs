@@ -53,10 +53,8 @@ impl InsecureArgs {
         targets: &[HostPort],
     ) -> Result<(), CliError> {
         let is_plain = credentials.token.is_some() && credentials.certificates.is_none();
-        let is_remote = |target: &&HostPort| {
-            target.literal().map_or(target.host() != "localhost", |at| !is_loopback(&at))
-        };
-        match targets.iter().find(is_remote).filter(|_| is_plain && !self.is_set()) {
+        match targets.iter().find(|target| !is_local(target)).filter(|_| is_plain && !self.is_set())
+        {
             None => Ok(()),
             Some(target) => Err(CliError::usage(format!(
                 "the access token would go to {target} in plain text: use --tls-ca, or set \
@@ -64,6 +62,11 @@ impl InsecureArgs {
             ))),
         }
     }
+}
+
+/// Whether the address is on loopback, as far as that is known without a lookup.
+pub(crate) fn is_local(address: &HostPort) -> bool {
+    address.literal().map_or(address.host() == "localhost", |at| is_loopback(&at))
 }
 
 pub(crate) fn is_loopback(address: &SocketAddr) -> bool {

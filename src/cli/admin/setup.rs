@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 
 use loggos_base::NodeId;
 use loggos_client::ReadLevel;
+use loggos_protocol::MemberInfo;
 use loggos_security::{Authority, Validity, random_secret, write_file};
 use loggos_tls::Role;
 use toml::{Table, Value};
@@ -19,6 +20,7 @@ use super::placement::cached_map;
 use crate::cli::args::{SetProfileArgs, SetupArgs};
 use crate::cli::client::targets::connect;
 use crate::cli::error::CliError;
+use crate::cli::exposure::is_local;
 use crate::cli::node::settings::CONFIG_FOLDER;
 use crate::cli::output::Output;
 use crate::cli::profiles;
@@ -44,10 +46,15 @@ pub(crate) fn run(args: &SetupArgs) -> Result<(), CliError> {
     let is_new = args.add.is_empty();
     let nodes = if is_new { create_cluster(args, &dir)? } else { plan_joins(args, &dir)? };
     let authority = cert::load_authority(&dir)?;
+    let data = match &args.data {
+        Some(data) => data.as_str().into(),
+        None if is_new => format!("{CONFIG_FOLDER}/data").into(),
+        None => data_of_first_node(&dir)?,
+    };
     let mut output = Output::stdout();
     output.set_effect(format!("the folders in {} are written", dir.display()));
     for node in &nodes {
-        let folder = write_folder(args, &dir, &authority, node)?;
+        let folder = write_folder(args, &dir, &data, &authority, node)?;
         output.line(&format!("{}  {}", folder.display(), node.address))?;
     }
     output.flush()?;
@@ -113,9 +120,10 @@ fn plan_joins(args: &SetupArgs, dir: &Path) -> Result<Vec<NewNode>, CliError> {
         Some(map) => (map.next_node.0, map.nodes.iter().map(|of| of.address.clone()).collect()),
         None => (
             status.next_node.unwrap_or(u16::MAX),
-            status.members.into_iter().map(|of| of.address).collect(),
+            status.members.iter().map(|of| of.address.clone()).collect(),
         ),
     };
+    check_replacement(args, &status.members, map.is_some())?;
     // A folder from an earlier call may belong to a node that has not started yet.
     let first = (unused..u16::MAX).find(|id| !folder_of(dir, NodeId(*id)).exists());
     let new = numbered(&args.add, first.unwrap_or(u16::MAX))?;
@@ -124,14 +132,50 @@ fn plan_joins(args: &SetupArgs, dir: &Path) -> Result<Vec<NewNode>, CliError> {
         let others = Vec::from_iter(addresses.iter().filter(|other| **other != address).cloned());
         let role = map.is_none().then(|| ("join-as", "voter".into()));
         let first_start = [("join", others.into()), ("advertise", address.into())];
-        let first_start = first_start.into_iter().chain(role).collect();
+        let replaces = args.replaces.map(|old| ("replaces", i64::from(old).into()));
+        let first_start = first_start.into_iter().chain(role).chain(replaces).collect();
         NewNode { id: member.node, address: member.address, first_start }
     });
     Ok(joiners.collect())
 }
 
+/// Without placement, a node beside a lost one at the same address would raise the quorum.
+fn check_replacement(
+    args: &SetupArgs,
+    members: &[MemberInfo],
+    is_placed: bool,
+) -> Result<(), CliError> {
+    let is_added = |address: &str| args.add.iter().any(|new| new.to_string() == address);
+    let taken = members.iter().find(|of| is_added(&of.address) && Some(of.id) != args.replaces);
+    Err(CliError::usage(match (args.replaces, taken) {
+        (Some(_), _) if is_placed || args.add.len() > 1 => {
+            "--replaces takes one host, in a cluster without placement".to_owned()
+        }
+        (Some(old), _) if members.iter().all(|member| member.id != old) => {
+            format!("node {old} is not a member: see `loggos member list`")
+        }
+        (_, Some(MemberInfo { id, address, .. })) if !is_placed => {
+            format!("{address} is node {id}: if its disk is lost, add --replaces {id}")
+        }
+        _ => return Ok(()),
+    }))
+}
+
+fn data_of_first_node(dir: &Path) -> Result<Value, CliError> {
+    let path = folder_of(dir, NodeId(1)).join(SETTINGS);
+    let data = fs::read_to_string(&path).ok().and_then(|text| text.parse::<Table>().ok());
+    let data = data.and_then(|mut settings| settings.remove("data"));
+    data.ok_or_else(|| CliError::file(&path, "cannot read the setting `data`: add --data"))
+}
+
 /// Numbers the hosts, and rejects those that could not be members.
 fn numbered(hosts: &[HostPort], first: u16) -> Result<MemberList, CliError> {
+    if let Some(host) = hosts.iter().find(|host| host.host().contains('@')) {
+        return Err(CliError::usage(format!("{host}: give the host without a user name")));
+    }
+    if hosts.iter().any(is_local) && !hosts.iter().all(is_local) {
+        return Err(CliError::usage("the other hosts could not reach a node on loopback"));
+    }
     let members = (u32::from(first)..).zip(hosts).map(|(id, host)| format!("{id}={host}"));
     Vec::from_iter(members).join(",").parse().map_err(CliError::usage)
 }
@@ -149,6 +193,7 @@ fn private_folder() -> DirBuilder {
 fn write_folder(
     args: &SetupArgs,
     dir: &Path,
+    data: &Value,
     authority: &Authority,
     node: &NewNode,
 ) -> Result<PathBuf, CliError> {
@@ -159,7 +204,7 @@ fn write_folder(
     let issued = issued.map_err(|error| CliError::usage(format!("{}: {error}", node.address)))?;
     let inside = |file: &str| Value::from(format!("{CONFIG_FOLDER}/{file}"));
     let settings = [
-        ("data", args.data.clone().map_or_else(|| inside("data"), Value::from)),
+        ("data", data.clone()),
         ("tls-ca", inside(CA)),
         ("tls-cert", inside(&format!("{name}.pem"))),
         ("tls-key", inside(&format!("{name}.key"))),

@@ -30,10 +30,14 @@ pub(crate) struct SetupArgs {
     #[arg(long, value_name = "HOST:PORT,…", value_delimiter = ',', value_parser = TargetParser,
           conflicts_with_all = ["hosts", "groups"])]
     pub add: Vec<HostPort>,
+    /// With --add and without placement: the new node takes the place of this member
+    #[arg(long, value_name = "N", requires = "add")]
+    pub replaces: Option<u16>,
     /// The directory for the certificate authority and the nodes' folders [default: NAME]
     #[arg(long, value_name = "DIR")]
     pub dir: Option<PathBuf>,
-    /// The data directory on each host, as an absolute path [default: `data` in the node's folder]
+    /// The data directory on each host, as an absolute path [default: `data` in the node's folder;
+    /// with --add, that of the first node]
     #[arg(long, value_name = "DIR", value_parser = absolute)]
     pub data: Option<String>,
     /// The number of groups, as for `loggos format`

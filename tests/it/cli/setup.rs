@@ -78,9 +78,28 @@ fn a_host_joins_a_cluster_with_placement_and_a_tier() {
 }
 
 #[test]
+fn a_new_disk_at_a_members_address_replaces_that_member() {
+    run_on_hosts(
+        r#"loggos setup c --hosts 10.0.0.1,10.0.0.2,10.0.0.3 --data /srv/loggos
+        start() { on 10.0.0.$1 loggos serve --config "$PWD/c/node-$2/loggos.toml" --data data; }
+        for n in 1 2 3; do start $n $n; done
+        retry loggos init --profile c
+        kill $!; wait $!; rm -r 10.0.0.3/data
+        refused '--replaces 3' loggos setup c --add 10.0.0.3
+        loggos setup c --add 10.0.0.3 --replaces 3
+        grep /srv/loggos c/node-4/loggos.toml
+        start 3 4
+        is_replaced() { loggos member list --profile c | cut -c1 | xargs | grep '1 2 4'; }
+        retry is_replaced"#,
+    );
+}
+
+#[test]
 fn setup_replaces_nothing() {
     run_on_hosts(
         "refused twice loggos setup orders --hosts a,a
+        refused 'user name' loggos setup orders --hosts root@a
+        refused loopback loggos setup orders --hosts a,127.0.0.1
         loggos setup orders --hosts a
         cp -r orders before
         refused 'not empty' loggos setup orders --hosts a
