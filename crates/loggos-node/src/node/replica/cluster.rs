@@ -115,7 +115,7 @@ impl Node {
             && matches!(step, ChangeStep::Propose(_) | ChangeStep::Transfer(_))
             && self.map.is_some()
             && self.peers.resources(id).is_some_and(|peer| peer.lacks_store)
-            && !self.room.lacks_store()
+            && (!self.room.lacks_store() || self.room.members_with_store().next().is_some())
         {
             return Err(Rejection::Change(ChangeRefusal::NoStore(self.identity().node_of(id))));
         }
