@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 
 use loggos_base::NodeId;
 use loggos_client::ReadLevel;
-use loggos_protocol::MemberInfo;
+use loggos_protocol::MemberStatus;
 use loggos_security::{Authority, Validity, random_secret, write_file};
 use loggos_tls::Role;
 use toml::{Table, Value};
@@ -142,7 +142,7 @@ fn plan_joins(args: &SetupArgs, dir: &Path) -> Result<Vec<NewNode>, CliError> {
 /// Without placement, a node beside a lost one at the same address would raise the quorum.
 fn check_replacement(
     args: &SetupArgs,
-    members: &[MemberInfo],
+    members: &[MemberStatus],
     is_placed: bool,
 ) -> Result<(), CliError> {
     let is_added = |address: &str| args.add.iter().any(|new| new.to_string() == address);
@@ -154,7 +154,7 @@ fn check_replacement(
         (Some(old), _) if members.iter().all(|member| member.id != old) => {
             format!("node {old} is not a member: see `loggos member list`")
         }
-        (_, Some(MemberInfo { id, address, .. })) if !is_placed => {
+        (_, Some(MemberStatus { id, address, .. })) if !is_placed => {
             format!("{address} is node {id}: if its disk is lost, add --replaces {id}")
         }
         _ => return Ok(()),

@@ -15,6 +15,14 @@ fn time_ms(text: &str) -> Result<u64, &'static str> {
         .ok_or("expected a time such as 0, 500ms, 90s, 12h or 7d")
 }
 
+/// Like [`time_ms`], but a short time needs its unit: `7` is more likely to mean days than seconds.
+fn retention_ms(text: &str) -> Result<u64, String> {
+    match text.trim().parse::<u64>() {
+        Ok(bare @ 1..86_400) => Err(format!("add a unit, as in {bare}d or {bare}s")),
+        _ => time_ms(text).map_err(str::to_owned),
+    }
+}
+
 fn percent(text: &str) -> Result<u8, &'static str> {
     let number = text.trim_end_matches('%').parse().ok();
     number.filter(|percent| *percent <= 100).ok_or("expected a whole number from 0 to 100")
@@ -28,7 +36,7 @@ pub(crate) struct CompactionArgs {
     #[arg(long)]
     compact: bool,
     /// Keep a tombstone for this long after its key's earlier records are gone [default: 1d]
-    #[arg(long, value_name = "TIME", value_parser = time_ms)]
+    #[arg(long, value_name = "TIME", value_parser = retention_ms)]
     tombstone_retention: Option<u64>,
     /// Do not compact records that are younger than this [default: 5s]
     #[arg(long, value_name = "TIME", value_parser = time_ms)]

@@ -551,7 +551,11 @@ fn doubts(run: &RunResult, workload: &Workload) -> Vec<String> {
 
 /// Keeps the load out of a log that holds an application's records.
 fn spare_used_log(client: &Client, workload: &Workload) -> Result<(), CliError> {
-    let is_at_risk = |name: &&str| workload.append_percent > 0 && !name.starts_with(OWN_LOG_PREFIX);
+    let is_own = |name: &str| {
+        let number = name.strip_prefix(OWN_LOG_PREFIX);
+        number.is_some_and(|number| number.len() == 4 && number.parse::<u16>().is_ok())
+    };
+    let is_at_risk = |name: &&str| workload.append_percent > 0 && !is_own(name);
     let Some(name) = workload.log.as_deref().filter(is_at_risk) else { return Ok(()) };
     match client.find_log(name, ReadLevel::ReadIndex).map_err(CliError::failed)? {
         Some(log) if log.tail > 0 => {

@@ -36,7 +36,7 @@ fn an_export_comes_back_exactly_or_not_at_all() {
         assert!(run("space --space b").unwrap().contains("\"bytes\":0,"));
     }
     fs::write(&file, format!("\u{feff}{}\r\n", text.replace('\n', "\r\n"))).unwrap();
-    assert_eq!(run(&import).unwrap(), "8\n");
+    assert_eq!(run(&format!("{import} --keep-revision")).unwrap(), "8\n");
     assert!(run("export --space b").unwrap() == text);
 
     fails("remove-space default", "--force");
@@ -49,4 +49,9 @@ fn an_export_comes_back_exactly_or_not_at_all() {
     let [only]: [Value; 1] = serde_json::from_str(&listed).unwrap();
     assert!(only["name"] == "b" && only["revision"] == 10 && only["leases"] == 1, "{only}");
     assert_eq!(cluster.command("kv put again 1").unwrap(), "12\n");
+
+    // The source has used revisions beyond those of the file.
+    cluster.command(&format!("kv import {file} --space c")).unwrap();
+    let next = cluster.command("kv put again 1 --space c").unwrap();
+    assert!(next.trim().parse::<u64>().unwrap() > 12, "{next}");
 }

@@ -194,7 +194,7 @@ pub struct Decoder {
     /// The revision of the key space when the file was written.
     pub revision: Revision,
     /// Whether `etcdctl snapshot save` wrote the file.
-    pub is_snapshot: bool,
+    is_snapshot: bool,
     sum: Encoder,
     lines: u64,
 }

@@ -40,7 +40,7 @@ pub(super) async fn run(args: &ImportArgs, space: &KeySpace) -> Result<u64, CliE
             let etcd = etcd::connect(endpoints, &args.etcd, args.at.target.timeout).await?;
             from_etcd(etcd, &mut import, args.allow_stale).await
         }
-        (None, Some(file)) => from_file(file, space, &mut import, args.without_revisions).await,
+        (None, Some(file)) => from_file(file, space, &mut import, args).await,
         (None, None) => unreachable!("clap requires a source"),
     };
     if imported.is_err()
@@ -119,7 +119,7 @@ async fn from_file(
     file: &Path,
     space: &KeySpace,
     import: &mut Import,
-    may_lack_revisions: bool,
+    args: &ImportArgs,
 ) -> Result<u64, CliError> {
     let name = file.display();
     let bad = |why: String| CliError::usage(format!("{name}: {why}"));
@@ -140,7 +140,7 @@ async fn from_file(
             "{name} is a snapshot of an older version, so fencing tokens start over, and its \
              {leased} keys with a lease are left out"
         );
-        confirm::require(&loss, "--without-revisions", may_lack_revisions)?;
+        confirm::require(&loss, "--without-revisions", args.without_revisions)?;
         return put_all(space, puts).await;
     };
     let mut count = 0;
@@ -151,10 +151,9 @@ async fn from_file(
             Entry::Key(kv) => add_key(import, kv).await?,
         }
     }
-    let Decoder { revision, is_snapshot, .. } = decoder;
-    commit(import, if is_snapshot { unused_revision(revision) } else { revision })
-        .await
-        .map(|()| count)
+    let next =
+        if args.keep_revision { decoder.revision } else { unused_revision(decoder.revision) };
+    commit(import, next).await.map(|()| count)
 }
 
 /// Recognises the wrong files that people are likely to try.
