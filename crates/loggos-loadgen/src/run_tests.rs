@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use loggos_base::NodeId;
+use loggos_base::{DEFAULT_LOG_NAME, NodeId};
 use loggos_protocol::ErrorCode;
 
 use super::bench::run;
@@ -41,6 +41,11 @@ fn workload(duration_ms: u64) -> Workload {
         warmup: Duration::from_millis(100),
         ..Workload::default()
     }
+}
+
+/// Creates no log first, so that a planted fault meets the load itself.
+fn on_default_log(duration_ms: u64) -> Workload {
+    Workload { log: Some(DEFAULT_LOG_NAME.to_owned()), ..workload(duration_ms) }
 }
 
 fn run_on(server: &NullServer, workload: Workload) -> (RunResult, Watcher) {
@@ -118,7 +123,7 @@ fn a_stall_across_the_warm_up_flatters_no_figure() {
         connections: 1,
         inflight: 4096,
         warmup: Duration::from_secs(1),
-        ..workload(4000)
+        ..on_default_log(4000)
     };
     let (result, _) = run_on(&server, open);
     let (appends, us) = (&result.appends, &result.appends.latency_us);
@@ -202,7 +207,7 @@ fn a_server_without_room_for_sessions_is_named() {
     let server = NullServer::start(1);
     server.behaviour.fail_every.store(1, Ordering::SeqCst);
     *server.behaviour.error.lock().unwrap() = Some(ErrorCode::LimitReached);
-    let (result, _) = run_on(&server, Workload { sessions: true, ..workload(200) });
+    let (result, _) = run_on(&server, Workload { sessions: true, ..on_default_log(200) });
     assert_eq!(result.appends.ok, 0);
     assert_eq!(result.first_error.as_deref(), Some("no session: LimitReached: planted"));
 }
@@ -292,7 +297,7 @@ fn the_history_has_every_append_with_its_own_value() {
 #[test]
 fn nobody_there_is_an_error_after_the_start_timeout_or_a_stop() {
     let options = RunOptions {
-        workload: workload(100),
+        workload: on_default_log(100),
         // A port of our own that nobody listens on.
         addresses: vec![NullServer::start(1).address.clone()],
         credentials: Default::default(),
