@@ -257,7 +257,7 @@ impl<'a> Heads<'a> {
     ) -> Result<Head, TierError> {
         if has_transactions && !self.marks_transactions {
             let name = mark_name(self.objects, TRANSACTIONS_MARK);
-            writer.put(&name, &TRANSACTIONS_TEXT.into(), PutMode::Replace).await?;
+            writer.put(&name, &TRANSACTIONS_TEXT.into(), PutMode::Create).await?;
         }
         let attach = async |part: u32, content: Vec<u8>, previous: Option<Attachment>| {
             let digest = digest(&content);
