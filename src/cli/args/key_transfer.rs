@@ -20,7 +20,7 @@ pub(crate) struct ImportArgs {
     pub allow_stale: bool,
     /// Continue from the file's own revision, so that watches can resume. Fencing tokens then
     /// repeat if the source has changed since the export [default: continue from a much higher one]
-    #[arg(long, conflicts_with = "from_etcd")]
+    #[arg(long, conflicts_with = "endpoint")]
     pub keep_revision: bool,
     /// Accept a snapshot of version 0.3.0 or earlier. Its keys get new revisions, so fencing tokens
     /// start over, and keys with a lease are left out

@@ -170,7 +170,7 @@ fn backup_with_tiered_objects_and_topics_restores_whole() {
         let cluster = Cluster::start_with(1, &[], &["--kafka", &broker]);
         cluster
             .command(&format!(
-                "restore --from {}/tiered-backup --apply-retention",
+                "restore --from {}/tiered-backup --apply-retention --allow-skew",
                 dir.path().display()
             ))
             .unwrap();

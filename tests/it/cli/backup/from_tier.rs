@@ -70,7 +70,8 @@ fn names_settings_and_tiered_records_come_back_and_the_tier_is_unchanged() {
 
     let (target, before) = (started(1, "3"), files(tier.as_ref()));
     set_tier(&target);
-    for flags in ["", " --resume"] {
+    assert!(target.command(&line).unwrap_err().contains("add --allow-skew"));
+    for flags in [" --allow-skew", " --resume"] {
         let report = target.command(&format!("{line}{flags}")).unwrap();
         assert!(
             report.lines().any(|row| row.split_whitespace().eq(["d", "0", "4", "5"])),

@@ -106,6 +106,7 @@ fn a_moment() -> String {
 fn restore_to_a_time_refuses_what_no_point_has() {
     let source = started(1, "2");
     let set = folder(&source);
+    source.client().append(&["older"]).unwrap();
     backup(&source, &set);
     let (names, logs) = pair(&source);
     Open::with(&logs, "both").end(true);
@@ -165,7 +166,7 @@ fn tier_with_transactions_is_restored_only_with_a_flag() {
     let target = Cluster::start(1);
     let said = messages(&command(&target, &["restore", "--from-tier", &tier]), 3);
     assert!(said.contains(ALLOW_TORN), "{said}");
-    target.command(&format!("restore --from-tier {tier} {ALLOW_TORN}")).unwrap();
+    target.command(&format!("restore --from-tier {tier} {ALLOW_TORN} --allow-skew")).unwrap();
 }
 
 #[test]

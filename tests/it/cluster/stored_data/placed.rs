@@ -57,7 +57,7 @@ fn backup_restores_whole() {
         let (dir, cluster) = (unpack(release), Cluster::start(1));
         cluster
             .command(&format!(
-                "restore --from {}/placed-backup --apply-retention",
+                "restore --from {}/placed-backup --apply-retention --allow-skew",
                 dir.path().display()
             ))
             .unwrap();
@@ -71,7 +71,7 @@ fn tier_restores_its_records() {
     for release in RELEASES_WITH_PLACEMENT {
         let (dir, cluster) = (unpack(release), Cluster::start(1));
         // Its compacted log was never tiered.
-        let flags = "--allow-gaps --allow-torn-transactions --apply-retention";
+        let flags = "--allow-gaps --allow-skew --allow-torn-transactions --apply-retention";
         let restore = format!("restore --from-tier {}/placed-tier {flags}", dir.path().display());
         cluster.command(&restore).unwrap();
         for log in ["spread-1", "spread-2"] {
