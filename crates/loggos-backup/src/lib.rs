@@ -36,7 +36,7 @@ mod transactions;
 pub use error::BackupError;
 pub use point::{Point, load_points};
 pub use restore::{
-    Contents, Marker, Origin, RestorePlan, RestoreTarget, Selection, StoredTier, end_restore,
+    Contents, Doubt, Marker, Origin, RestorePlan, RestoreTarget, Selection, StoredTier, end_restore,
 };
 pub use store::Store;
 pub use take::{TakeOptions, take_point};

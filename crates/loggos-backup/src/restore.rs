@@ -23,7 +23,7 @@ pub use gates::end_restore;
 pub use marker::{Marker, Origin};
 pub use plan::{Contents, RestorePlan};
 pub use selection::Selection;
-pub use stored_tier::StoredTier;
+pub use stored_tier::{Doubt, StoredTier};
 pub use target::RestoreTarget;
 
 /// The minimum compaction lag with which a log keeps every record.

@@ -17,8 +17,8 @@ use loggos_protocol::tier::{TierCounters, Verified};
 
 pub use lineage::{HeadInfo, Lineage, Origin, WriterId};
 pub use upkeep::{
-    CopiedLog, CopyCheck, Inventory, ManifestChange, NewHead, SparseObject, StoreState, StoredLog,
-    Upload, UploadReport, UploadRound,
+    CommitNotes, CopiedLog, CopyCheck, Inventory, ManifestChange, NewHead, SparseObject,
+    StoreState, StoredLog, Upload, UploadReport, UploadRound,
 };
 
 /// Runs jobs outside the group's thread. Every job completes exactly once, in any order, and its

@@ -9,17 +9,19 @@ use std::rc::Rc;
 use bytes::Bytes;
 use loggos_base::{ClusterId, GroupId};
 use loggos_io::tier::{
-    CopiedLog, Lineage, ObjectId, RecordBlock, StoredLog, TierError, TierErrorKind, TierView,
+    CommitNotes, CopiedLog, Lineage, ObjectId, RecordBlock, StoredLog, TierError, TierErrorKind,
+    TierView,
 };
 use loggos_protocol::tier::is_catalog;
 
 use self::newer::NewerObjects;
+use crate::commits::StoredCommits;
 use crate::format::Flaw;
 use crate::format::block::decode_block;
 use crate::format::entry::Entry;
 use crate::format::head::decode_copies;
 use crate::format::object::{open_chunk, read_footer};
-use crate::heads::{has_used_transactions, is_fork_marked, read_attachment, read_newest_usable};
+use crate::heads::{is_fork_marked, read_attachment, read_newest_usable};
 use crate::manifest::{Root, Summaries};
 use crate::objects::{Objects, in_log_order, reread};
 use crate::rebuild;
@@ -44,8 +46,21 @@ pub struct StoredGroup {
     pub damage: Vec<String>,
     /// The number of objects newer than the head whose records cannot be added to a log.
     pub unplaced_objects: usize,
-    /// Whether the group has used transactions. Earlier versions did not record that.
-    pub has_transactions: bool,
+    pub commits: StoredCommits,
+}
+
+impl StoredGroup {
+    /// Passes the group's notes on transactions to `visit`, from the newest on. Returns whether
+    /// they have every commit from `since_ms` on.
+    pub async fn visit_commits(
+        &self,
+        (store, url, group): (Rc<dyn Store>, &str, GroupId),
+        since_ms: u64,
+        visit: impl FnMut(&CommitNotes),
+    ) -> Result<bool, TierError> {
+        let objects = Objects { store, url: url.to_owned(), group, counters: Rc::default() };
+        self.commits.visit(&objects, self.cluster, since_ms, visit).await
+    }
 }
 
 /// Reads everything that a restore needs besides the record objects. Writes nothing. With
@@ -128,7 +143,7 @@ async fn read_group(
         copies,
         damage,
         unplaced_objects,
-        has_transactions: has_used_transactions(objects).await?,
+        commits: StoredCommits::find(objects, cluster, view.version).await?,
     }))
 }
 

@@ -8,13 +8,14 @@
 //! Guarantee: [`Heads::advance`] succeeds only if its head is intact and the highest in the store.
 
 use bytes::Bytes;
-use futures_util::future::{join, join_all, try_join, try_join3};
+use futures_util::future::{join, join_all, try_join3};
 use loggos_base::ClusterId;
 use loggos_io::tier::{
     HeadInfo, Lineage, NewHead, ObjectId, StoreState, StoredLog, TierError, TierErrorKind,
 };
 use loggos_protocol::kv::Encoded;
 
+use crate::commits;
 use crate::format::head::{Attachment, Head, LogList, decode_logs, encode_copies, encode_logs};
 use crate::format::object::{open_single, seal_single};
 use crate::objects::{Objects, READ_ATTEMPTS};
@@ -23,14 +24,12 @@ use crate::store::PutMode;
 use crate::writer::{Writer, digest};
 
 /// The file extensions in the folder of heads, indexed by part number.
-const KINDS: [&str; 3] = ["head", "logs", "copies"];
+const KINDS: [&str; 4] = ["head", "logs", "copies", "commits"];
 const LOGS_PART: u32 = 1;
 const COPIES_PART: u32 = 2;
+pub(crate) const COMMITS_PART: u32 = 3;
 const FORK_MARK: &str = "fork";
 const FORK_TEXT: &[u8] = b"Two copies of one cluster use this tier. See `loggos tier status`.\n";
-/// This marker is no field of the head, because earlier versions would refuse such a head.
-const TRANSACTIONS_MARK: &str = "transactions";
-const TRANSACTIONS_TEXT: &[u8] = b"This group has used transactions. See `loggos restore`.\n";
 /// The number of recent heads to keep, so that a reader can still fetch those it has just listed.
 const KEPT_HEADS: u64 = 4;
 /// An attachment (an object that heads share) is rewritten after this many heads, even if it is
@@ -44,26 +43,31 @@ fn head_id(number: u64) -> ObjectId {
     ObjectId::new(number, 0, 0)
 }
 
-fn file_name(object: ObjectId) -> String {
+pub(crate) fn file_name(object: ObjectId) -> String {
     object.name_with(KINDS.get(object.part as usize).unwrap_or(&""))
 }
 
-fn name(objects: &Objects, object: ObjectId) -> String {
+pub(crate) fn name(objects: &Objects, object: ObjectId) -> String {
     format!("{}/{}", objects.heads_folder(), file_name(object))
 }
 
-fn mark_name(objects: &Objects, mark: &str) -> String {
-    format!("{}/{mark}", objects.heads_folder())
+fn fork_mark(objects: &Objects) -> String {
+    format!("{}/{FORK_MARK}", objects.heads_folder())
 }
 
-/// Lists the folder of heads. Returns the objects sorted by number, and whether the fork marker and
-/// the marker of transactions are present.
-async fn list(objects: &Objects) -> Result<(Vec<ObjectId>, [bool; 2]), TierError> {
-    let names = objects.list_folder(&objects.heads_folder()).await?;
+/// The objects among these files, sorted by number.
+pub(crate) fn parse_names(names: &[(String, u64)]) -> Vec<ObjectId> {
     let parse = |name: &String| ObjectId::parse(name).filter(|object| file_name(*object) == *name);
     let mut listed = Vec::from_iter(names.iter().filter_map(|(name, _)| parse(name)));
     listed.sort_unstable();
-    Ok((listed, [FORK_MARK, TRANSACTIONS_MARK].map(|mark| names.iter().any(|(of, _)| of == mark))))
+    listed
+}
+
+/// Lists the folder of heads. Returns the objects sorted by number, and whether the fork marker is
+/// present.
+pub(crate) async fn list(objects: &Objects) -> Result<(Vec<ObjectId>, bool), TierError> {
+    let names = objects.list_folder(&objects.heads_folder()).await?;
+    Ok((parse_names(&names), names.iter().any(|(name, _)| name == FORK_MARK)))
 }
 
 fn head_numbers(listed: &[ObjectId]) -> impl DoubleEndedIterator<Item = u64> {
@@ -136,24 +140,16 @@ pub(crate) async fn read_attachment<T>(
 }
 
 pub(crate) async fn is_fork_marked(objects: &Objects) -> Result<bool, TierError> {
-    Ok(objects.get_if_present(&mark_name(objects, FORK_MARK)).await?.is_some())
-}
-
-pub(crate) async fn has_used_transactions(objects: &Objects) -> Result<bool, TierError> {
-    Ok(objects.get_if_present(&mark_name(objects, TRANSACTIONS_MARK)).await?.is_some())
+    Ok(objects.get_if_present(&fork_mark(objects)).await?.is_some())
 }
 
 pub(crate) async fn mark_fork(objects: &Objects) -> Result<(), TierError> {
     owner::check_present(objects).await?;
-    objects.put(&mark_name(objects, FORK_MARK), FORK_TEXT.into(), PutMode::Replace).await
+    objects.put(&fork_mark(objects), FORK_TEXT.into(), PutMode::Replace).await
 }
 
 pub(crate) async fn clear_fork_mark(objects: &Objects) -> Result<(), TierError> {
-    if is_fork_marked(objects).await? {
-        objects.delete(&mark_name(objects, FORK_MARK)).await
-    } else {
-        Ok(())
-    }
+    if is_fork_marked(objects).await? { objects.delete(&fork_mark(objects)).await } else { Ok(()) }
 }
 
 /// Reads the store's owner and highest head. `from` is the number of a head that the group has
@@ -184,7 +180,6 @@ pub(crate) struct Heads<'a> {
     /// The highest head that is intact.
     pub top: Option<Head>,
     pub is_fork_marked: bool,
-    marks_transactions: bool,
 }
 
 impl<'a> Heads<'a> {
@@ -194,7 +189,7 @@ impl<'a> Heads<'a> {
     /// no longer recognizes older heads as its own, so if a listing omitted the newer heads, an
     /// older head would be mistaken for a clone's.
     pub(crate) async fn read(objects: &'a Objects, from: u64) -> Result<Heads<'a>, TierError> {
-        let (listed, [lists_mark, marks_transactions]) = list(objects).await?;
+        let (listed, lists_mark) = list(objects).await?;
         let mut top = None;
         for number in head_numbers(&listed).rev().take_while(|number| *number >= from) {
             top = read_head(objects, number).await?;
@@ -204,7 +199,7 @@ impl<'a> Heads<'a> {
         }
         let next_number = head_numbers(&listed).fold(from, u64::max).saturating_add(1);
         let is_fork_marked = lists_mark && is_fork_marked(objects).await?;
-        Ok(Heads { objects, listed, next_number, top, is_fork_marked, marks_transactions })
+        Ok(Heads { objects, listed, next_number, top, is_fork_marked })
     }
 
     /// Like [`Heads::read`], but fails if the store belongs to another cluster, lacks this group's
@@ -253,12 +248,8 @@ impl<'a> Heads<'a> {
         writer: &Writer<'_>,
         cluster: ClusterId,
         nonce: u64,
-        NewHead { info, group_count, skipped_groups, logs, copies, has_transactions }: NewHead,
+        NewHead { info, group_count, skipped_groups, logs, copies, commits }: NewHead,
     ) -> Result<Head, TierError> {
-        if has_transactions && !self.marks_transactions {
-            let name = mark_name(self.objects, TRANSACTIONS_MARK);
-            writer.put(&name, &TRANSACTIONS_TEXT.into(), PutMode::Create).await?;
-        }
         let attach = async |part: u32, content: Vec<u8>, previous: Option<Attachment>| {
             let digest = digest(&content);
             let is_same = |old: &Attachment| {
@@ -293,7 +284,11 @@ impl<'a> Heads<'a> {
                 }
             }
         };
-        let (logs, copies) = try_join(logs, copies).await?;
+        let commits = async {
+            let Some(notes) = commits else { return Ok(()) };
+            commits::store(writer, cluster, (self.next_number, nonce), &notes).await
+        };
+        let (logs, copies, ()) = try_join3(logs, copies, commits).await?;
         Ok(Head {
             info,
             cluster,
@@ -370,8 +365,10 @@ impl<'a> Heads<'a> {
     fn old(&self, newest: &Head, lineage: &Lineage, kept: u64) -> Vec<String> {
         let Some(previous) = &self.top else { return Vec::new() };
         let numbers = lineage.inherited_head + 1..=self.next_number.saturating_sub(kept);
+        let last_notes = self.listed.iter().rfind(|object| object.part == COMMITS_PART);
         let old = self.listed.iter().copied().filter(|object| {
             numbers.contains(&object.version)
+                && Some(object) != last_notes
                 && *object != head_id(previous.info.number)
                 && !newest.refers_to(*object)
                 && !previous.refers_to(*object)

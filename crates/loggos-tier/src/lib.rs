@@ -17,6 +17,7 @@
 extern crate loggos_mutants;
 
 mod cache;
+mod commits;
 mod copy_check;
 mod export;
 mod format;
@@ -38,6 +39,7 @@ mod upload;
 mod worker;
 mod writer;
 
+pub use commits::StoredCommits;
 pub use export::{
     StoredGroup, decode_intact_blocks, decode_record_object, find_record_objects, read_stored_group,
 };

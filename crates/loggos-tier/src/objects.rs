@@ -95,6 +95,10 @@ impl Objects {
         format!("heads-{:04}", self.group.0)
     }
 
+    pub(crate) fn commits_folder(&self) -> String {
+        format!("commits-{:04}", self.group.0)
+    }
+
     pub(crate) fn error(&self, kind: TierErrorKind, name: &str, what: impl Display) -> TierError {
         TierError { kind, text: format!("{}/{name} {what}", self.url.trim_end_matches('/')) }
     }

@@ -41,10 +41,11 @@ impl Writer<'_> {
     }
 
     pub(crate) fn report(&self) -> UploadReport {
-        // Do not count the objects in the folder of heads. They only replace earlier ones, so they
-        // do not make the tier grow.
-        let (begun, heads) = (self.begun.borrow(), self.objects.heads_folder());
-        let added = begun.iter().filter(|(name, _)| !name.starts_with(&heads));
+        // Do not count the objects that go with a head. They only replace earlier ones, so they do
+        // not make the tier grow.
+        let (begun, objects) = (self.begun.borrow(), self.objects);
+        let folders = [objects.heads_folder(), objects.commits_folder()];
+        let added = begun.iter().filter(|(name, _)| !folders.iter().any(|of| name.starts_with(of)));
         UploadReport {
             added_bytes: added.map(|(_, size)| size).sum(),
             skipped: self.skipped.get().cloned(),

@@ -17,16 +17,16 @@ use crate::runs::Run;
 use crate::store::Store;
 
 /// How far the clocks of two groups' leaders may differ.
-const CLOCK_SKEW_MS_MAX: u64 = 10_000;
+pub(super) const CLOCK_SKEW_MS_MAX: u64 = 10_000;
 
-fn identify(written: &Written) -> (u16, u64, u64) {
+pub(super) fn identify(written: &Written) -> (u16, u64, u64) {
     (written.home, written.number, written.began_ms)
 }
 
 #[derive(Debug, Default)]
 pub(super) struct Outcomes {
     /// The records that become gaps: the end of each range, by its log and first position.
-    withheld: BTreeMap<(u32, u64), u64>,
+    pub withheld: BTreeMap<(u32, u64), u64>,
     /// The end of the included records in each log. Another clock may have dated them too late.
     included_ends: BTreeMap<u32, u64>,
     /// A point that lacks commits which matter.
@@ -36,6 +36,11 @@ pub(super) struct Outcomes {
 }
 
 impl Outcomes {
+    pub(super) fn withholding(records: &[Written]) -> Outcomes {
+        let withheld = records.iter().map(|of| ((of.log, of.first), of.end)).collect();
+        Outcomes { withheld, ..Outcomes::default() }
+    }
+
     /// `base` is the last point before `until_ms`, and `later` are the points after it. `short` has
     /// each log whose newer records are not restored, with the first point that is left out for it.
     pub(super) fn read(

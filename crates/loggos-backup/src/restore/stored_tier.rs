@@ -4,6 +4,7 @@
 //! ranges that [`StoredTier::freeze_gaps`] has reported.
 
 mod reader;
+mod transactions;
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -24,6 +25,8 @@ use serde::Serialize;
 use tokio::runtime::{Builder, Runtime};
 
 use self::reader::StoredRuns;
+pub use self::transactions::Doubt;
+use super::outcomes::{Outcomes, identify};
 use super::plan::{RestorePlan, Source};
 use crate::error::BackupError;
 use crate::runs::RunSource;
@@ -42,6 +45,7 @@ pub struct StoredTier {
     runtime: Runtime,
     pub cluster_id: String,
     groups: Vec<StoredGroup>,
+    outcomes: Outcomes,
     gaps: RefCell<BTreeSet<Gap>>,
     are_gaps_frozen: Cell<bool>,
 }
@@ -75,6 +79,7 @@ impl StoredTier {
             runtime,
             cluster_id,
             groups: Vec::new(),
+            outcomes: Outcomes::default(),
             gaps,
             are_gaps_frozen,
         };
@@ -105,6 +110,7 @@ impl StoredTier {
         plan.compactions =
             self.logs().filter_map(|(log, stored)| Some((log, stored.compaction?))).collect();
         plan.has_gaps = !plan.compactions.is_empty();
+        plan.outcomes = Some(&self.outcomes);
         plan
     }
 
@@ -113,9 +119,18 @@ impl StoredTier {
         self.groups.iter().flat_map(|group| &group.damage).collect()
     }
 
-    /// Whether a head says that its group has used transactions.
+    /// Whether the store shows that a group has used transactions. Version 0.3 stored no such sign.
     pub fn has_transactions(&self) -> bool {
-        self.groups.iter().any(|group| group.has_transactions)
+        self.groups.iter().any(|group| group.commits.has_transactions())
+    }
+
+    /// Turns the records of the transactions that the tier may not have whole into gaps, and
+    /// returns how many such transactions there are.
+    pub fn leave_out_torn_transactions(&mut self) -> Result<Result<usize, Doubt>, BackupError> {
+        Ok(self.find_torn()?.map(|torn| {
+            self.outcomes = Outcomes::withholding(&torn);
+            BTreeSet::from_iter(torn.iter().map(identify)).len()
+        }))
     }
 
     /// The number of objects newer than the manifest heads. Their records are not restored.
@@ -265,8 +280,9 @@ impl Source for StoredTier {
 
     fn tier_digest(&self) -> Option<u32> {
         let firsts = Vec::from_iter(self.logs().map(|(id, log)| (id, log.first.0)));
-        let json =
+        let mut json =
             serde_json::to_vec(&(firsts, &*self.gaps.borrow())).expect("it is numbers and texts");
+        json.extend(self.outcomes.withheld.values().flat_map(|end| end.to_le_bytes()));
         self.are_gaps_frozen.get().then(|| Checksum::of(&json).0)
     }
 

@@ -6,8 +6,9 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
-use loggos_base::{ClusterId, FenceToken, LogConfig, LogId, Position};
+use loggos_base::{ClusterId, FenceToken, LogConfig, LogId, Position, Slot};
 use loggos_protocol::compaction::CompactionSettings;
+use loggos_protocol::cut::Written;
 
 use super::{HeadInfo, ObjectId, RecordBlock, TierError, TierView, WriterId};
 
@@ -78,8 +79,26 @@ pub struct NewHead {
     pub logs: Vec<StoredLog>,
     /// Copies of the gateways' catalog logs. With `None`, the head keeps those of its predecessor.
     pub copies: Option<Vec<CopiedLog>>,
+    /// `None` if the group is the only one and has never used transactions.
+    pub commits: Option<CommitNotes>,
+}
+
+/// What a restore needs to tell which of a group's tiered records belong to which transaction.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct CommitNotes {
+    /// The tier's version in the head that these notes go with.
+    pub version: u64,
     /// Whether the group has ever taken part in a transaction.
     pub has_transactions: bool,
+    /// `committed` has every commit after this slot and time.
+    pub after: (Slot, u64),
+    /// The slot and time at which the notes were taken.
+    pub through: (Slot, u64),
+    /// No record that is only on the disks is older than this. Internal logs do not count.
+    pub untiered_since_ms: u64,
+    /// The logs have their numbers within the group.
+    pub committed: Vec<Written>,
+    pub undecided: Vec<Written>,
 }
 
 /// A log, as the store describes it for a restore.

@@ -21,6 +21,7 @@
 //! interval, so the number of requests follows bytes.
 
 mod catalog_copies;
+mod commits;
 mod custody;
 mod draft;
 mod garbage;
@@ -65,6 +66,7 @@ use super::NodeOptions;
 use super::apply::cache::SlotCache;
 use super::catch_up::log_reader::LogReader;
 use catalog_copies::CatalogCopies;
+use commits::Commits;
 use custody::Action;
 pub(crate) use custody::unrecorded_hold;
 use draft::Draft;
@@ -256,6 +258,7 @@ pub(crate) struct Tiering {
     failures: u32,
     progress: TierProgress,
     copies: CatalogCopies,
+    commits: Commits,
     pub(crate) upkeep: Upkeep,
     /// Checks the health of the store. Unlike the other fields, it is also used on followers.
     pub(crate) monitor: StoreMonitor,
@@ -280,6 +283,7 @@ impl Tiering {
             failures: 0,
             progress: TierProgress::default(),
             copies: CatalogCopies::default(),
+            commits: Commits::default(),
             upkeep: Upkeep::new(options),
             monitor: StoreMonitor::default(),
         }
@@ -380,11 +384,11 @@ impl Tiering {
             },
             Step::Describing(mut draft) => match draft.describe(io, &mut self.copies, at) {
                 ScanStep::Continue(resume_at) => (Step::Describing(draft), resume_at),
-                ScanStep::Done(_) => self.announce(now, draft, at),
+                ScanStep::Done(_) => self.announce((now, now_ms), draft, at),
             },
             Step::Committing { base_version, command, .. } if base_version != at.tier.version() => {
                 match command {
-                    Proposed::Announcement(draft) => self.upload(now, *draft, at),
+                    Proposed::Announcement(draft) => self.upload((now, now_ms), *draft, at),
                     Proposed::Lineage => (Step::Idle, Some(now)),
                     Proposed::Commit(_) => {
                         self.upkeep.custody.on_committed();
@@ -587,20 +591,25 @@ impl Tiering {
 
     fn announce(
         &mut self,
-        now: Instant,
+        (now, now_ms): (Instant, u64),
         mut draft: Box<Draft>,
         at: &mut TieringContext<'_>,
     ) -> Next {
         let lineage = self.upkeep.custody.announce(now, &draft.view, draft.adds_objects(), at);
-        let Some(lineage) = lineage else { return self.upload(now, *draft, at) };
+        let Some(lineage) = lineage else { return self.upload((now, now_ms), *draft, at) };
         let (base, view) = (draft.view.version, Arc::make_mut(&mut draft.view));
         (view.version, view.lineage) = (base + 1, lineage.clone());
         (Step::record(base, base + 1, &lineage, Proposed::Announcement(draft)), Some(now))
     }
 
-    fn upload(&mut self, now: Instant, draft: Draft, at: &mut TieringContext<'_>) -> Next {
+    fn upload(
+        &mut self,
+        (now, now_ms): (Instant, u64),
+        draft: Draft,
+        at: &mut TieringContext<'_>,
+    ) -> Next {
         let adds_objects = draft.adds_objects();
-        let Draft { view, mut change, evictions, backlog, logs, .. } = draft;
+        let Draft { view, mut change, evictions, backlog, logs, untiered_since_ms, .. } = draft;
         // Start over if an earlier leader's command has changed the tier in the meantime.
         if view.version != at.tier.version() || view.lineage != Lineage::decode(at.tier.lineage()) {
             self.drains_as_of = None;
@@ -613,7 +622,7 @@ impl Tiering {
             skipped_groups,
             logs,
             copies: self.copies.copies(),
-            has_transactions: at.machine.coordinator().is_some(),
+            commits: self.commits.take_notes(now_ms, untiered_since_ms, at),
         });
         // Allow more rounds in this upload only if all their logs fit into one commit command.
         let may_continue = backlog.len() + evictions.len() <= evictions_max(at, &view.root)
@@ -656,6 +665,9 @@ impl Tiering {
                 Ok(TierOutput::Uploaded(root, store, report)),
             ) => {
                 self.upkeep.garbage.on_uploaded(&report);
+                if !store.is_full {
+                    self.commits.on_stored();
+                }
                 self.upkeep.custody.on_written(now, store);
                 self.upkeep.head_at = began_at;
                 if let bytes @ 1.. = std::mem::take(&mut self.pipeline.bytes) as u64

@@ -281,7 +281,9 @@ impl TierObjects {
             }
             // Each commit and the check at rest show that a complete head remains.
             StoreRequest::Delete(name)
-                if name.starts_with(&format!("heads-{:04}/", self.group.0)) =>
+                if ["heads", "commits"]
+                    .iter()
+                    .any(|of| name.starts_with(&format!("{of}-{:04}/", self.group.0))) =>
             {
                 Ok(())
             }

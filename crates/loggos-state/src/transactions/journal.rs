@@ -40,6 +40,11 @@ impl Journal {
         self.entries.push_back((slot, written));
     }
 
+    /// The slot and time after which no commit is missing.
+    pub fn start(&self) -> (Slot, u64) {
+        self.forgotten
+    }
+
     /// The records that have committed after `slot`. If some are missing, also returns the time by
     /// which all of those had committed.
     pub fn after(&self, slot: Slot) -> (impl Iterator<Item = Written>, Option<u64>) {

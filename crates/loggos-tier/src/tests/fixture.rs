@@ -230,7 +230,7 @@ impl Fixture {
             skipped_groups: 0,
             logs: Vec::new(),
             copies: None,
-            has_transactions: false,
+            commits: None,
         }
     }
 

@@ -23,7 +23,10 @@ struct LogReport<'a> {
 }
 
 pub(super) fn restore(url: &str, args: &RestoreArgs) -> Result<(), CliError> {
-    let tier = StoredTier::open(url, args.allow_gaps).map_err(failed)?;
+    let mut tier = StoredTier::open(url, args.allow_gaps).map_err(failed)?;
+    let selects = tier.has_transactions() && !args.allow_torn_transactions;
+    let torn = selects.then(|| tier.leave_out_torn_transactions()).transpose().map_err(failed)?;
+    let left_out = torn.and_then(Result::ok).unwrap_or(0);
     let plan = if args.without_retention { tier.plan().without_retention() } else { tier.plan() };
     let plan = plan.allowing_expiry(args.apply_retention);
     let target = connect_to_target(args)?.map(|(client, marker)| {
@@ -70,7 +73,21 @@ pub(super) fn restore(url: &str, args: &RestoreArgs) -> Result<(), CliError> {
         "warning: a tier has no keys or access tokens, and none of the records that were still on \
          the disks (at least {untiered}); new records will reuse their positions"
     );
-    let mut objections = objections_to(&tier, &contents, args);
+    if left_out > 0 {
+        note!(
+            "{left_out} transactions are left out, because the tier may have only a part of each; \
+             --allow-torn-transactions restores those parts"
+        );
+    }
+    let mut objections = objections_to(&tier, args);
+    objections.extend(match torn {
+        Some(torn) => torn.err().map(|doubt| Objection::torn(&doubt.to_string(), args)),
+        // In the tier of an earlier version, only the gaps of aborted records reveal transactions.
+        None if tier.has_transactions() || contents.has_aborts() => {
+            Some(Objection::torn("each log ends at its last tiered record", args))
+        }
+        None => None,
+    });
     let is_behind_another = |log: &&LogReport<'_>| {
         log.tail < log.last_known_tail
             && !is_internal(log.name)
@@ -87,6 +104,7 @@ pub(super) fn restore(url: &str, args: &RestoreArgs) -> Result<(), CliError> {
             "logs": logs,
             "gaps": gaps,
             "unplaced_objects": tier.unplaced_objects(),
+            "transactions_left_out": left_out,
         }))?;
     } else {
         output.write(table(&logs).as_bytes())?;
@@ -94,7 +112,7 @@ pub(super) fn restore(url: &str, args: &RestoreArgs) -> Result<(), CliError> {
     output.flush()
 }
 
-fn objections_to(tier: &StoredTier, contents: &Contents, args: &RestoreArgs) -> Vec<Objection> {
+fn objections_to(tier: &StoredTier, args: &RestoreArgs) -> Vec<Objection> {
     let mut found = Vec::new();
     let logs = tier.logs().map(|(_, log)| log);
     let tables = logs.filter(|log| log.compaction.is_some() && log.tiered_end < log.tail);
@@ -106,10 +124,6 @@ fn objections_to(tier: &StoredTier, contents: &Contents, args: &RestoreArgs) -> 
             named(names)
         );
         found.push(Objection::gaps(effect, args));
-    }
-    // In the tier of an earlier version, only the gaps of aborted records reveal transactions.
-    if tier.has_transactions() || contents.has_aborts() {
-        found.push(Objection::torn("each log ends at its last tiered record", args));
     }
     found
 }

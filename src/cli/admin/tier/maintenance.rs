@@ -50,7 +50,7 @@ pub(super) fn take_over(client: &Client, replica: Option<&str>) -> Result<(), Cl
     let skipped = skipped.iter().map(|group| {
         format!(
             "group {group} has no tier: save any records that it has lost with `loggos restore \
-             --from-tier --allow-gaps`, move group-{0:04} and heads-{0:04} out of the store, and \
+             --from-tier --allow-gaps`, move the folders *-{0:04} out of the store, and \
              repeat `loggos cluster set --tier`",
             group.0
         )

@@ -157,16 +157,40 @@ fn restore_to_a_time_selects_transactions_by_their_commit() {
 }
 
 #[test]
-fn tier_with_transactions_is_restored_only_with_a_flag() {
-    let source = started(1, "2");
+fn tier_gives_back_each_transaction_whole_or_not_at_all() {
+    let mut source = started(1, "2");
     let ((names, logs), tier) = (pair(&source), set_tier(&source));
+    Open::with(&logs, "whole").end(true);
+    wait_until_stored(&tier, names[1], [0, 1, 1]);
     source.command(&format!("log set {} --local-retention-age none", names[1])).unwrap();
     Open::with(&logs, "torn").end(true);
-    wait_until_stored(&tier, names[0], [0, 1, 1]);
-    let target = Cluster::start(1);
-    let said = messages(&command(&target, &["restore", "--from-tier", &tier]), 3);
-    assert!(said.contains(ALLOW_TORN), "{said}");
-    target.command(&format!("restore --from-tier {tier} {ALLOW_TORN} --allow-skew")).unwrap();
+    logs[0].append(&["plain"]).unwrap();
+    wait_until_stored(&tier, names[0], [0, 3, 3]);
+    wait_for("the heads are newer than the commits", || {
+        let report = run(&["restore", "--from-tier", &tier, "--check", "--json"]).stdout;
+        (serde_json::from_slice::<Value>(&report).ok()?["transactions_left_out"] == 1).then_some(())
+    });
+    source.kill_node(0);
+    let line = format!("restore --from-tier {tier} --allow-skew");
+    for (flag, expected) in [("", "0:whole 2:plain"), (ALLOW_TORN, "0:whole 1:torn 2:plain")] {
+        let target = Cluster::start(1);
+        target.command(format!("{line} {flag}").trim()).unwrap();
+        assert_eq!(names.map(|name| listed(&target, name)), [expected, "0:whole"]);
+    }
+
+    std::fs::remove_dir_all(format!("{tier}/commits-0001")).unwrap();
+    let said = Cluster::start(1).command(&line).unwrap_err();
+    assert!(said.contains("group 1 has not stored") && said.contains(ALLOW_TORN), "{said}");
+}
+
+#[test]
+fn tier_with_offsets_in_transactions_is_restored_only_with_a_flag() {
+    let source = Cluster::start(1);
+    let (logs, tier) = ([SHARD, "a"].map(|name| create(&source.client(), name)), set_tier(&source));
+    Open::with(&logs, "both").end(true);
+    wait_until_stored(&tier, "a", [0, 1, 1]);
+    let said = messages(&command(&Cluster::start(1), &["restore", "--from-tier", &tier]), 3);
+    assert!(said.contains("Kafka offsets") && said.contains(ALLOW_TORN), "{said}");
 }
 
 #[test]

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use loggos_base::LogId;
 use loggos_io::Io;
 use loggos_io::tier::{ManifestChange, StoredLog, TierView};
+use loggos_protocol::internal_logs::is_internal;
 use loggos_protocol::tier::is_catalog;
 use loggos_state::Eviction;
 
@@ -22,6 +23,8 @@ pub(super) struct Draft {
     pub backlog: Vec<DueLog>,
     /// The logs as they will be after the commit.
     pub logs: Vec<StoredLog>,
+    /// A lower bound on the timestamps of the local records, other than those of internal logs.
+    pub untiered_since_ms: u64,
     undescribed: std::vec::IntoIter<LogId>,
     catalogs: Vec<StoredLog>,
 }
@@ -38,6 +41,7 @@ impl Draft {
             evictions: Vec::new(),
             backlog: Vec::new(),
             logs: Vec::new(),
+            untiered_since_ms: u64::MAX,
             undescribed: at.machine.logs().ids().into_iter(),
             catalogs: Vec::new(),
         })
@@ -74,6 +78,9 @@ impl Draft {
                 tiered_end: split.first_local.max(uploaded_end),
                 tail: state.tail,
             };
+            if described.tiered_end < state.tail && !is_internal(&state.config.name) {
+                self.untiered_since_ms = self.untiered_since_ms.min(split.first_local_ms);
+            }
             self.catalogs.extend(is_catalog(&state.config.name).then(|| described.clone()));
             self.logs.push(described);
         }

@@ -118,7 +118,9 @@ impl Cluster {
 fn step_of(request: &StoreRequest) -> Option<TierStep> {
     match request {
         StoreRequest::Put(..) | StoreRequest::Create(..) => Some(TierStep::PutSent),
-        StoreRequest::List(name) | StoreRequest::Delete(name) if name.starts_with("heads-") => None,
+        StoreRequest::List(name) | StoreRequest::Delete(name) if !name.starts_with("group-") => {
+            None
+        }
         StoreRequest::List(_) => Some(TierStep::ListSent),
         StoreRequest::Delete(_) => Some(TierStep::DeleteSent),
         StoreRequest::Get(..) => None,

@@ -1,0 +1,165 @@
+//! The notes on transactions that are stored with each head.
+//!
+//! Notes that list commits form an archive, in a folder of their own and named by their time. The
+//! others only show that nothing has happened since, so they are deleted together with their heads.
+
+use futures_util::future::join_all;
+use futures_util::stream::{self, StreamExt};
+use loggos_base::{ClusterId, Slot};
+use loggos_io::tier::{CommitNotes, ObjectId, TierError, TierErrorKind};
+use loggos_protocol::kv::{Encoded, Reader};
+
+use crate::format::object::{open_single, seal_single};
+use crate::heads::{self, COMMITS_PART};
+use crate::objects::{Objects, reread};
+use crate::writer::Writer;
+
+const FORMAT: u64 = 1;
+/// How long notes stay in the archive.
+const KEPT_MS: u64 = 14 * 24 * 3_600_000;
+/// One head in this many deletes old notes. That is far fewer than it may delete.
+const HEADS_PER_CLEANUP: u64 = 64;
+const DELETIONS_MAX: usize = 256;
+const CONCURRENT_READS: usize = 16;
+
+fn encode(cluster: ClusterId, notes: &CommitNotes) -> Vec<u8> {
+    let CommitNotes { version, after, through, untiered_since_ms, .. } = *notes;
+    let (id, mut out) = (cluster.0, Vec::new());
+    let numbers = [FORMAT, (id >> 64) as u64, id as u64, version, untiered_since_ms];
+    for number in numbers.into_iter().chain([after.0.0, after.1, through.0.0, through.1]) {
+        number.put(&mut out);
+    }
+    notes.has_transactions.put(&mut out);
+    notes.committed.put(&mut out);
+    notes.undecided.put(&mut out);
+    out
+}
+
+/// Returns `None` unless the content has a known format, and comes from `cluster`.
+fn decode(cluster: ClusterId, content: &[u8]) -> Option<CommitNotes> {
+    let from = &mut Reader::new(content);
+    let mut take = || u64::take(from);
+    if (take()?, u128::from(take()?) << 64 | u128::from(take()?)) != (FORMAT, cluster.0) {
+        return None;
+    }
+    Some(CommitNotes {
+        version: take()?,
+        untiered_since_ms: take()?,
+        after: (Slot(take()?), take()?),
+        through: (Slot(take()?), take()?),
+        has_transactions: Encoded::take(from)?,
+        committed: Encoded::take(from)?,
+        undecided: Encoded::take(from)?,
+    })
+}
+
+fn archived_name(objects: &Objects, object: ObjectId) -> String {
+    format!("{}/{}", objects.commits_folder(), heads::file_name(object))
+}
+
+/// The archive, from the oldest notes on.
+async fn list(objects: &Objects) -> Result<Vec<ObjectId>, TierError> {
+    Ok(heads::parse_names(&objects.list_folder(&objects.commits_folder()).await?))
+}
+
+/// Stores the notes for the head with this number.
+pub(crate) async fn store(
+    writer: &Writer<'_>,
+    cluster: ClusterId,
+    (head, nonce): (u64, u64),
+    notes: &CommitNotes,
+) -> Result<(), TierError> {
+    let (objects, now_ms) = (writer.objects, notes.through.1);
+    let is_archived = !notes.committed.is_empty();
+    let object = ObjectId::new(if is_archived { now_ms } else { head }, nonce, COMMITS_PART);
+    let name = if is_archived { archived_name } else { heads::name }(objects, object);
+    if notes.has_transactions && head.is_multiple_of(HEADS_PER_CLEANUP) {
+        // A later cleanup makes up for any failure.
+        let listed = list(objects).await.unwrap_or_default().into_iter().take(DELETIONS_MAX);
+        let old = listed.filter(|object| object.version + KEPT_MS < now_ms);
+        let names = Vec::from_iter(old.map(|object| archived_name(objects, object)));
+        join_all(names.iter().map(|name| objects.delete(name))).await;
+    }
+    writer.store(&name, seal_single(object, &encode(cluster, notes))).await
+}
+
+/// Returns `None` if the notes are missing, damaged or foreign.
+async fn read(
+    objects: &Objects,
+    cluster: ClusterId,
+    (object, name): (ObjectId, String),
+) -> Result<Option<CommitNotes>, TierError> {
+    let read = async || {
+        let damaged = |flaw| objects.error(TierErrorKind::Damaged, &name, flaw);
+        open_single(object, &objects.get(&name, None).await?).map_err(damaged)
+    };
+    match reread(read).await {
+        Err(error) if error.kind == TierErrorKind::Unavailable => Err(error),
+        content => Ok(content.ok().and_then(|content| decode(cluster, &content))),
+    }
+}
+
+/// The notes of one group, as a restore finds them.
+#[derive(Clone, Debug, Default)]
+pub struct StoredCommits {
+    /// The last notes that go with the head, unless they are missing.
+    pub current: Option<CommitNotes>,
+    archive: Vec<ObjectId>,
+}
+
+impl StoredCommits {
+    pub(crate) async fn find(
+        objects: &Objects,
+        cluster: ClusterId,
+        version: u64,
+    ) -> Result<StoredCommits, TierError> {
+        let archive = list(objects).await?;
+        let idle = heads::list(objects).await?.0.into_iter().filter(|of| of.part == COMMITS_PART);
+        let idle = Vec::from_iter(idle.map(|of| (of, heads::name(objects, of))));
+        let archived = Vec::from_iter(archive.iter().map(|of| (*of, archived_name(objects, *of))));
+        let mut found = Vec::new();
+        for candidates in [idle, archived] {
+            for candidate in candidates.into_iter().rev() {
+                // An upload that has not reached its head leaves notes with a higher version.
+                let notes = read(objects, cluster, candidate).await?;
+                if notes.as_ref().is_none_or(|notes| notes.version <= version) {
+                    found.extend(notes.filter(|notes| notes.version == version));
+                    break;
+                }
+            }
+        }
+        Ok(StoredCommits { current: found.into_iter().max_by_key(|of| of.through), archive })
+    }
+
+    /// Whether the store shows that the group has used transactions.
+    pub fn has_transactions(&self) -> bool {
+        !self.archive.is_empty() || self.current.as_ref().is_some_and(|of| of.has_transactions)
+    }
+
+    /// Passes the current notes to `visit`, and then older ones. Returns whether they have every
+    /// commit from `since_ms` on.
+    pub(crate) async fn visit(
+        &self,
+        objects: &Objects,
+        cluster: ClusterId,
+        since_ms: u64,
+        mut visit: impl FnMut(&CommitNotes),
+    ) -> Result<bool, TierError> {
+        let Some(current) = &self.current else { return Ok(false) };
+        visit(current);
+        let is_enough = |(slot, ms): (Slot, u64)| slot == Slot::NONE || ms < since_ms;
+        let mut older = stream::iter(self.archive.iter().rev())
+            .map(|object| read(objects, cluster, (*object, archived_name(objects, *object))))
+            .buffered(CONCURRENT_READS);
+        let mut covered = current.after;
+        while current.has_transactions && !is_enough(covered) {
+            let Some(notes) = older.next().await else { return Ok(false) };
+            let continues = |of: &CommitNotes| of.after.0 < covered.0 && covered.0 <= of.through.0;
+            if let Some(notes) = notes?.filter(continues) {
+                visit(&notes);
+                covered = notes.after;
+            }
+        }
+        Ok(true)
+    }
+}
