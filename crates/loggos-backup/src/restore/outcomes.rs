@@ -23,6 +23,11 @@ pub(super) fn identify(written: &Written) -> (u16, u64, u64) {
     (written.home, written.number, written.began_ms)
 }
 
+/// The transactions of which some group had learnt the commit by `until_ms`.
+fn ended_by(commits: &[(Written, bool)], until_ms: u64) -> BTreeSet<(u16, u64, u64)> {
+    commits.iter().filter(|(of, _)| of.ended_ms <= until_ms).map(|(of, _)| identify(of)).collect()
+}
+
 #[derive(Debug, Default)]
 pub(super) struct Outcomes {
     /// The records that become gaps: the end of each range, by its log and first position.
@@ -72,11 +77,12 @@ impl Outcomes {
             };
             forgotten_ms.is_some_and(|ms| needed_from_ms < ms + CLOCK_SKEW_MS_MAX)
         };
+        let in_time = ended_by(&commits, until_ms);
         Ok(Outcomes {
             uninformed_point: later.iter().rfind(lacks_commits).map(|of| of.number),
             has_unsaved_log: commits
                 .iter()
-                .any(|(of, _)| of.ended_ms <= until_ms && !saved.contains(&of.log)),
+                .any(|(of, _)| !saved.contains(&of.log) && in_time.contains(&identify(of))),
             ..outcomes
         })
     }
@@ -85,8 +91,7 @@ impl Outcomes {
     /// from which all commits must be known: a withheld transaction may have ended in another group
     /// at any time since it began.
     fn select(in_base: &[Written], later: &[(Written, bool)], until_ms: u64) -> (Outcomes, u64) {
-        let in_time = later.iter().filter(|(written, _)| written.ended_ms <= until_ms);
-        let mut included = BTreeSet::from_iter(in_time.map(|(written, _)| identify(written)));
+        let mut included = ended_by(later, until_ms);
         for (written, _) in later.iter().filter(|(_, is_lacking)| *is_lacking) {
             included.remove(&identify(written));
         }

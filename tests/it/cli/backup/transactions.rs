@@ -111,6 +111,8 @@ fn restore_to_a_time_refuses_what_no_point_has() {
     let (names, logs) = pair(&source);
     Open::with(&logs, "both").end(true);
     let until = a_moment();
+    // This read waits for the outcome, which may reach its group after `until`.
+    assert_eq!(listed(&source, names[1]), "0:both");
     source.command(&format!("log delete {} --yes", names[1])).unwrap();
     backup(&source, &set);
     a_moment();
