@@ -169,7 +169,8 @@ impl Point {
         }
     }
 
-    pub(crate) fn history_warning(&self) -> Option<String> {
+    /// Says why the point may mix two histories, if it may.
+    pub fn history_warning(&self) -> Option<String> {
         self.evidence.as_ref().filter(|evidence| !evidence.unconfirmed.is_empty())?;
         Some(format!(
             "point {} continues saved records that the cluster could not read for comparison: if \
@@ -195,7 +196,6 @@ impl Point {
                 "point {number} was taken from a cluster that was only partly restored"
             ));
         }
-        lines.extend(self.history_warning());
         lines.extend(
             left_out.shortcomings().iter().map(|what| format!("point {number} lacks {what}")),
         );

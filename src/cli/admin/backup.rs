@@ -130,7 +130,7 @@ pub(crate) fn backup(args: &BackupArgs) -> Result<(), CliError> {
         taken => taken,
     };
     let point = taken.map_err(failed)?;
-    warn_of(&point.omissions());
+    warn_of(&Vec::from_iter(point.history_warning().into_iter().chain(point.omissions())));
     let (report, mut output) = (PointReport::of(&point), Output::stdout());
     output.set_effect(format!("point {} was written", point.number));
     if args.json {

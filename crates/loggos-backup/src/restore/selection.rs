@@ -272,14 +272,15 @@ impl<'a> Selection<'a> {
         Vec::from_iter(BTreeSet::from_iter(changed))
     }
 
+    /// Says why the restored records may mix two histories, if they may.
+    pub fn history_warning(&self) -> Option<String> {
+        self.points.iter().rfind(|point| point.evidence.is_some())?.history_warning()
+    }
+
     /// Returns a message for each kind of state that the restore will not bring back.
     pub fn omissions(&self) -> Vec<String> {
         let base = self.base.unwrap_or(self.last_point());
         let mut lines = base.omissions();
-        let compared = self.points.iter().rfind(|point| point.evidence.is_some());
-        lines.extend(
-            compared.filter(|point| point.number != base.number).and_then(Point::history_warning),
-        );
         for SavedToken(record) in &self.tokens.revoked {
             let name = &record.stored.token.name;
             lines.push(format!(

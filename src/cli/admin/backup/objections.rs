@@ -71,6 +71,9 @@ pub(super) fn of_selection(selection: &Selection<'_>, args: &RestoreArgs) -> Vec
         );
         found.push(Objection::gaps(effect, args));
     }
+    if let Some(risk) = selection.history_warning() {
+        found.push(Objection::gaps(format!("{risk}. A later backup repeats the comparison"), args));
+    }
     if let Some(point) = selection.skewed_point() {
         found.push(Objection::skew(&format!("point {point} is no consistent cut"), args));
     }

@@ -166,6 +166,8 @@ fn a_backup_while_the_tier_is_down_does_not_hide_a_rollback() {
     let output = command(&cluster, &["backup", "--to", &set, "--timeout", "2"]);
     let warns = String::from_utf8_lossy(&output.stderr).contains("may mix two histories");
     assert_eq!(warns, output.status.success(), "{output:?}");
+    let status = restore(&Cluster::start(1), &set, &[]);
+    assert_eq!(status, Some(if warns { 3 } else { 0 }), "it needs --allow-gaps");
     let restore = ["restore", "--from", &set, "--until", &until, "--allow-gaps"];
     let restored = command(&Cluster::start(1), &restore);
     assert_eq!(warns, messages(&restored, 0).contains("may mix two histories"), "{restored:?}");
