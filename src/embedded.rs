@@ -61,6 +61,8 @@ pub struct EmbeddedOptions {
     /// The absolute paths below which a tier may be. If there are none, a node on loopback accepts
     /// any directory, and any other node none.
     pub tier_dirs: Vec<PathBuf>,
+    /// Accepts a data directory in a container's own layer. So does `LOGGOS_ALLOW_VOLATILE=1`.
+    pub allows_volatile: bool,
 }
 
 impl EmbeddedOptions {
@@ -79,6 +81,7 @@ impl EmbeddedOptions {
             root_token_file: None,
             is_insecure: false,
             tier_dirs: Vec::new(),
+            allows_volatile: false,
         }
     }
 
@@ -109,6 +112,7 @@ impl EmbeddedOptions {
     }
 
     fn plan(&self) -> Result<NodePlan, RunError> {
+        format::require_volume(&self.data, self.allows_volatile).map_err(RunError::setup)?;
         if bootstrap::is_unformatted(&self.data) {
             self.format()?;
         }

@@ -16,8 +16,14 @@ use crate::cli::node::settings::variable_of;
 
 const CREDENTIALS: [&str; 4] = ["tls_ca", "tls_cert", "tls_key", "token_file"];
 /// Environment variables that are read independently of a command's flags.
-const VARIABLES: [&str; 5] =
-    ["LOGGOS_INSECURE", "LOGGOS_LOG", "LOGGOS_PROFILE", "LOGGOS_TARGET", "LOGGOS_TOKEN"];
+const VARIABLES: [&str; 6] = [
+    "LOGGOS_ALLOW_VOLATILE",
+    "LOGGOS_INSECURE",
+    "LOGGOS_LOG",
+    "LOGGOS_PROFILE",
+    "LOGGOS_TARGET",
+    "LOGGOS_TOKEN",
+];
 /// Flags that choose or protect the data. A command must not run without one that was intended.
 const GUARDS: [&str; 7] =
     ["target", "space", "fence", "if_tail", "if_epoch", "dry_run", "root_token_file"];

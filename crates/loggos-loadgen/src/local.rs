@@ -402,7 +402,7 @@ fn serve(options: &LocalOptions, data: &Path, flags: &[OsString], log: &Path) ->
         .args(flags)
         .arg("--data")
         .arg(data)
-        .args(["--io", options.io])
+        .args(["--io", options.io, "--allow-volatile"])
         .args(["--preallocate-bytes", &options.preallocate_bytes.to_string()])
         .args(["--exit-with-parent", &std::process::id().to_string()])
         .stdin(Stdio::null())

@@ -13,6 +13,8 @@ use loggos_backup::{
 use loggos_client::ClientOptions;
 use loggos_client::blocking::Client;
 use loggos_io::tier::{TierError, TierErrorKind};
+use loggos_stores::directory::Volatility;
+use loggos_sys::uring::host::allows_volatile_by_environment;
 use serde::Serialize;
 use serde_json::json;
 
@@ -106,7 +108,11 @@ pub(crate) fn backup(args: &BackupArgs) -> Result<(), CliError> {
     let client = connect(&args.target)?;
     if let Some(folder) = store.folder() {
         make_folder(folder).map_err(|error| CliError::usage(format!("{}: {error}", args.to)))?;
-        if let Some(risk) = store.volatility().map_err(failed)?.filter(|_| !args.allow_volatile) {
+        let is_allowed = |risk: &Volatility| {
+            args.allow_volatile
+                || *risk == Volatility::Container && allows_volatile_by_environment()
+        };
+        if let Some(risk) = store.volatility().map_err(failed)?.filter(|risk| !is_allowed(risk)) {
             let to = &args.to;
             return Err(CliError::usage(format!("{to} {risk}, or add --allow-volatile")));
         }

@@ -58,6 +58,9 @@ pub(crate) struct NodeSecurityArgs {
     /// only on loopback]
     #[arg(long, value_name = "DIR,…", value_delimiter = ',', value_parser = directory)]
     pub tier_dir: Vec<PathBuf>,
+    /// Accept a data directory in a container's own layer, which is removed with the container
+    #[arg(long)]
+    pub allow_volatile: bool,
     /// The limits for each address without a token, and the defaults for each token.
     #[command(flatten)]
     pub quota: QuotaArgs,

@@ -7,8 +7,9 @@ use loggos_base::limits::BLOCK_SIZE;
 use loggos_loadgen::report::bytes;
 use loggos_node::wire::status::IoBackend;
 use loggos_reactor::files_wanted;
+use loggos_stores::directory::Volatility;
 use loggos_sys::uring::baseline::HardwareBaseline;
-use loggos_sys::uring::host::{Filesystem, HostReport, probe};
+use loggos_sys::uring::host::{HostReport, probe};
 use serde::Serialize;
 
 use super::backend::{self, POSIX_COST};
@@ -137,8 +138,8 @@ fn add_advice(host: &HostReport, add: &mut impl FnMut(Severity, String)) {
                 .to_owned(),
         );
     }
-    if let Some(warning) = host.filesystem.as_ref().and_then(Filesystem::warning) {
-        advise(warning.to_owned());
+    if host.filesystem.as_ref().is_some_and(|filesystem| filesystem.in_container) {
+        advise(format!("the data {}", Volatility::Container));
     }
     if let Some(source) = host.clock_source.as_deref()
         && matches!(source, "hpet" | "acpi_pm")

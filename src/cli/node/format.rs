@@ -11,8 +11,9 @@ use loggos_client::blocking::Client;
 use loggos_client::{ClientOptions, ReadLevel};
 use loggos_log::{DataDir, FormatRequest, Member};
 use loggos_node::wire::NodeStatus;
+use loggos_stores::directory::Volatility;
 use loggos_sys::shared::{DirLock, DirectStorage, lock_data_dir, random_u128};
-use loggos_sys::uring::host::require_real_disk;
+use loggos_sys::uring::host::{allows_volatile_by_environment, filesystem_of, require_real_disk};
 
 use super::ownership::OwnerGuard;
 use crate::cli::admin::members::{self, HostPort, MemberList};
@@ -142,13 +143,25 @@ pub(super) fn for_owner(
     Ok(())
 }
 
+/// Refuses a data directory in a container's own layer, unless that `is_allowed`. The directory
+/// need not exist yet.
+pub(crate) fn require_volume(data: &Path, is_allowed: bool) -> Result<(), CliError> {
+    let path = Path::new(".").join(data);
+    let filesystem = path.ancestors().find_map(|folder| filesystem_of(folder).ok());
+    if filesystem.is_some_and(|of| of.in_container)
+        && !is_allowed
+        && !allows_volatile_by_environment()
+    {
+        let (data, risk) = (data.display(), Volatility::Container);
+        return Err(CliError::usage(format!("{data} {risk}, or add --allow-volatile")));
+    }
+    Ok(())
+}
+
 /// Creates the directory if needed, checks its disk, and locks it.
 pub(super) fn lock_new(data: &Path) -> Result<(DirectStorage, DirLock), CliError> {
     make_folder(data).map_err(|error| CliError::file(data, error))?;
-    let filesystem = require_real_disk(data).map_err(CliError::usage)?;
-    if let Some(warning) = filesystem.warning() {
-        note!("warning: {}: {warning}", data.display());
-    }
+    require_real_disk(data).map_err(CliError::usage)?;
     let lock = lock_data_dir(data).map_err(CliError::usage)?;
     Ok((DirectStorage::new(data).map_err(|error| CliError::file(data, error))?, lock))
 }

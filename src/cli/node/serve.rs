@@ -44,6 +44,7 @@ pub(crate) fn check(
     settings: &str,
 ) -> Result<(), CliError> {
     options.init_file.as_deref().map(bootstrap::is_permitted).transpose()?;
+    format::require_volume(&options.data, security.allow_volatile)?;
     if must_join(options) {
         Joiner::new(options, security)?;
         note!("the node has not joined yet, so its directory and the cluster were not checked");
@@ -132,9 +133,6 @@ fn check_data(options: &ServeOptions) -> Result<(DirectStorage, DiskIdentity, u6
         )));
     }
     let filesystem = require_real_disk(&options.data).map_err(CliError::usage)?;
-    if let Some(warning) = filesystem.warning() {
-        warn!(%data, "{warning}");
-    }
     let mut storage = DirectStorage::new(&options.data)
         .map_err(|error| CliError::usage(format!("{data} cannot be used: {error}")))?;
     let identity = DataDir::load(&mut storage).map_err(|error| unusable(options, &error))?;

@@ -11,10 +11,10 @@ use loggos_io::tier::ObjectId;
 use loggos_sys::uring::host::filesystem_of;
 
 use crate::harness::loop_disk::LoopDisk;
-use crate::harness::{Cluster, loggos, run, secure, skip, wait_for};
+use crate::harness::{Cluster, loggos, run, scratch_dir, secure, skip, wait_for};
 
 #[test]
-fn a_tier_in_memory_is_refused_and_a_backup_there_warns() {
+fn a_tier_and_a_backup_in_memory_are_refused() {
     let memory = tempfile::tempdir_in("/dev/shm").ok();
     let Some(memory) = memory.filter(|dir| filesystem_of(dir.path()).unwrap().in_memory) else {
         return skip("this host has no tmpfs at /dev/shm");
@@ -29,6 +29,26 @@ fn a_tier_in_memory_is_refused_and_a_backup_there_warns() {
     assert!(backup.status.code() == Some(2) && names_cause, "{backup:?}");
     cluster.command(&format!("backup --to {path} --allow-volatile")).unwrap();
     cluster.command("backup --to memory:///set").unwrap_err();
+}
+
+#[test]
+fn a_node_refuses_data_in_the_layer_of_a_container() {
+    let dir = scratch_dir();
+    // The mount ends with its namespace.
+    let in_layer = |command: &str| {
+        let mount = "mkdir -p lower upper work layer && mount -t overlay overlay layer \
+                     -o lowerdir=lower,upperdir=upper,workdir=work";
+        let mut shell = std::process::Command::new("unshare");
+        shell.args(["--mount", "sh", "-c", &format!("{mount} && {command}")]).current_dir(&dir);
+        shell.arg(env!("CARGO_BIN_EXE_loggos")).env_remove("LOGGOS_ALLOW_VOLATILE").output()
+    };
+    if !in_layer("true").is_ok_and(|output| output.status.success()) {
+        return skip("this process cannot mount overlayfs");
+    }
+    for (flag, cause) in [("", "is on overlayfs"), ("--allow-volatile", "is not a directory")] {
+        let output = in_layer(&format!("exec \"$0\" serve --data layer/new {flag}")).unwrap();
+        assert!(String::from_utf8_lossy(&output.stderr).contains(cause), "{output:?}");
+    }
 }
 
 #[test]

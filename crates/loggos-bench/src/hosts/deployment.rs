@@ -157,7 +157,7 @@ impl Deployment<'_> {
     /// Starts `loggos serve` on `member`, whose data directory must already be formatted.
     pub fn serve(&self, member: &Host) -> Result<(), HostError> {
         let preallocation = self.preallocation();
-        let mut command = vec!["serve", "--data", NODE_DATA, &preallocation];
+        let mut command = vec!["serve", "--data", NODE_DATA, "--allow-volatile", &preallocation];
         command.extend(self.listener_flags(&NODE_FLAGS));
         command.extend(self.setup.serve_flags.iter().map(String::as_str));
         member.session.start(Job::Server, &command)

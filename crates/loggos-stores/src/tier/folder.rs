@@ -21,6 +21,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
+use loggos_sys::uring::host::allows_volatile_by_environment;
 use loggos_tier::{Pending, PutMode, Store};
 use rustix::fs::{Advice, fadvise};
 use tracing::warn;
@@ -132,7 +133,8 @@ impl Root {
             return Err(error);
         }
         let directory = Directory::open(&self.path)?;
-        if let Some(risk @ Volatility::Memory) = directory.volatility() {
+        let is_allowed = |risk| risk == Volatility::Container && allows_volatile_by_environment();
+        if let Some(risk) = directory.volatility().filter(|risk| !is_allowed(*risk)) {
             return Err(io::Error::new(
                 ErrorKind::PermissionDenied,
                 format!("the directory {risk}"),

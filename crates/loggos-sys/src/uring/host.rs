@@ -156,14 +156,9 @@ pub(crate) fn probe_ring() -> RingProbe {
 /// `f_type` of overlayfs (statfs(2)).
 const OVERLAYFS_MAGIC: u64 = 0x794c_7630;
 
-impl Filesystem {
-    /// A warning for operators who want to keep data here.
-    pub fn warning(&self) -> Option<&'static str> {
-        self.in_container.then_some(
-            "the data is on overlayfs, so it is lost when the container is removed: put it on a \
-             volume",
-        )
-    }
+/// Whether the environment accepts data on overlayfs, where it is lost with its container.
+pub fn allows_volatile_by_environment() -> bool {
+    std::env::var_os("LOGGOS_ALLOW_VOLATILE").is_some_and(|value| value == "1")
 }
 
 /// The file system of an existing path; refuses one that is in memory.
@@ -329,14 +324,6 @@ mod tests {
         assert_eq!(parse("5.15.0-91-generic"), version(5, 15));
         assert_eq!((parse(""), parse("six")), (None, None));
         assert!(parse("6.9.1") < parse("6.10.0"));
-    }
-
-    #[test]
-    fn warns_of_overlayfs() {
-        let found = parse_mount("36 35 0:40 / / rw - overlay overlay rw,lowerdir=/a").unwrap();
-        assert_eq!(found.warning(), None);
-        let layer = Filesystem { in_container: true, ..found };
-        assert!(layer.warning().unwrap().contains("volume"));
     }
 
     #[test]

@@ -49,7 +49,9 @@ impl Nodes {
             let mut command = command_without_settings(&own_executable()?);
             command.args(["serve", "--http", &http, "--etcd", &etcd, "--data"]).arg(&data);
             command.args(kafka.get(number - 1).into_iter().flat_map(KafkaPortArgs::arguments));
-            command.arg("--preallocate-bytes=0").args(insecure.is_set().then_some("--insecure"));
+            command
+                .args(["--preallocate-bytes=0", "--allow-volatile"])
+                .args(insecure.is_set().then_some("--insecure"));
             command.arg(format!("--exit-with-parent={}", std::process::id()));
             if !layout.is_founded {
                 command.args(["--format-cluster", "dev", "--format-members", &members.join(",")]);
