@@ -107,6 +107,15 @@ fn a_reader_diverges_at_the_lowest_end_since_its_epoch() {
 }
 
 #[test]
+fn a_reader_from_another_restore_of_the_topic_starts_over() {
+    let mut topic = new_topic("t", 1);
+    let created = topic.record_epoch();
+    topic.note_divergence(2, vec![100], created + 20);
+    let ends = [0, 10, 20].map(|later| topic.diverges_at(0, created + later));
+    assert_eq!(ends, [Some(100), Some(0), None]);
+}
+
+#[test]
 fn old_divergences_are_merged_so_that_no_reader_skips() {
     for (partitions, kept) in [(1, 16), (20_000, 2)] {
         let mut topic = Topic { base_epoch: Some(0), ..new_topic("t", partitions) };

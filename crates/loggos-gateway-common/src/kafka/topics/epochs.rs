@@ -39,8 +39,14 @@ impl Topic {
         if epoch < CLOCK_EPOCH_MIN && began.is_some_and(|it| it.epoch >= CLOCK_EPOCH_MIN) {
             return None;
         }
-        let later = self.divergences.iter().filter(|it| it.epoch > epoch);
-        later.map(|it| it.end(index)).min()
+        let (earlier, later) =
+            self.divergences.split_at(self.divergences.partition_point(|it| it.epoch <= epoch));
+        let end = later.iter().map(|it| it.end(index)).min()?;
+        // An epoch that the topic has never had comes from another restore of it, which may have
+        // diverged anywhere.
+        let is_foreign =
+            earlier.last().is_some_and(|it| (CLOCK_EPOCH_MIN..epoch).contains(&it.epoch));
+        Some(if is_foreign { 0 } else { end })
     }
 
     /// The restore or recovery that has brought the topic into this cluster, once it is recorded.
