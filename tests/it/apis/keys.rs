@@ -15,7 +15,7 @@ use bytes::Bytes;
 use loggos_client::kv::{
     Event, KeyRange, KeySpace, KeyValue, KvError, LeaseId, Put, Range, Revision, SortBy, Txn,
 };
-use loggos_client::recipes::{Lease, Lock};
+use loggos_client::recipes::{Barrier, Lease, Lock};
 use loggos_client::{AppendError, AppendOptions, Client, Position, ReadOptions};
 use serde_json::{Value, json};
 use tokio::runtime::Runtime;
@@ -299,4 +299,21 @@ fn a_command_that_loses_its_lock_is_killed() {
     let deleted = ended(command(&cluster, None, "kv,del,--all").output().unwrap());
     let exits = [holder.wait(), leader.wait()].map(|status| status.unwrap().code());
     assert_eq!((observed, deleted.1, exits), (format!("{token} me"), "2".to_owned(), [Some(4); 2]));
+}
+
+#[test]
+fn barrier_neither_counts_nor_deletes_other_keys_below_its_name() {
+    let (cluster, runtime) = (Cluster::start(1), Runtime::new().unwrap());
+    let space = connect(&runtime, &cluster);
+    runtime.block_on(async {
+        space.put("job/config", "kept").await.unwrap();
+        let barrier = Barrier::new(&space, "job", 2);
+        let lease = async || space.grant(LeaseId::NONE, 30 * TTL).await.unwrap().value.id;
+        let alone = tokio::time::timeout(Duration::from_millis(500), barrier.wait(lease().await));
+        assert!(alone.await.is_err(), "one process has passed alone");
+        barrier.wait(lease().await).await.unwrap();
+        barrier.reset().await.unwrap();
+        let left = space.range(Range::new(KeyRange::prefix("job/"))).await.unwrap().value.kvs;
+        assert_eq!(Vec::from_iter(left.into_iter().map(|kv| kv.key)), ["job/config"]);
+    });
 }

@@ -29,7 +29,7 @@ impl Barrier {
 
     /// Waits until the barrier opens. The lease must not be shared with another process.
     pub async fn wait(&self, lease: LeaseId) -> Result<(), KvError> {
-        let (space, open) = (&self.space, self.key("open"));
+        let (space, open, waiters) = (&self.space, self.key("open"), self.key("waiting/"));
         let arrive = Put::new(self.key(&format!("waiting/{:x}", lease.0)), "").with_lease(lease);
         persist(|| space.txn(Txn::of(arrive.clone()))).await?;
         let all = Range { keys_only: true, ..Range::new(KeyRange::prefix(self.folder.clone())) };
@@ -40,7 +40,8 @@ impl Barrier {
             }
             // Every waiter checks the count, so the barrier opens even if the last process crashes
             // right after arriving.
-            if found.value.count >= self.count {
+            let waiting = found.value.kvs.iter().filter(|kv| kv.key.starts_with(&waiters));
+            if waiting.count() as u64 >= self.count {
                 return persist(|| space.put(open.clone(), "")).await.map(drop);
             }
             wait_for_change(space, all.keys.clone(), found.header.revision).await?;
@@ -49,6 +50,8 @@ impl Barrier {
 
     /// Closes the barrier again. Call this after all processes have passed.
     pub async fn reset(&self) -> Result<(), KvError> {
-        self.space.txn(Txn::of(Delete::new(KeyRange::prefix(self.folder.clone())))).await.map(drop)
+        let own = [KeyRange::key(self.key("open")), KeyRange::prefix(self.key("waiting/"))];
+        let success = own.map(|keys| Delete::new(keys).into()).into();
+        self.space.txn(Txn { success, ..Txn::default() }).await.map(drop)
     }
 }
