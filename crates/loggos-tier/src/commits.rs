@@ -3,6 +3,8 @@
 //! Notes that list commits form an archive, in a folder of their own and named by their time. The
 //! others only show that nothing has happened since, so they are deleted together with their heads.
 
+use std::collections::BTreeSet;
+
 use futures_util::future::join_all;
 use futures_util::stream::{self, StreamExt};
 use loggos_base::{ClusterId, Slot};
@@ -10,10 +12,12 @@ use loggos_io::tier::{CommitNotes, ObjectId, TierError, TierErrorKind};
 use loggos_protocol::kv::{Encoded, Reader};
 
 use crate::format::object::{open_single, seal_single};
-use crate::heads::{self, COMMITS_PART};
 use crate::objects::{Objects, reread};
 use crate::writer::Writer;
 
+/// The part number and the file extension of notes.
+pub(crate) const PART: u32 = 3;
+pub(crate) const KIND: &str = "commits";
 const FORMAT: u64 = 1;
 /// How long notes stay in the archive.
 const KEPT_MS: u64 = 14 * 24 * 3_600_000;
@@ -53,13 +57,19 @@ fn decode(cluster: ClusterId, content: &[u8]) -> Option<CommitNotes> {
     })
 }
 
-fn archived_name(objects: &Objects, object: ObjectId) -> String {
-    format!("{}/{}", objects.commits_folder(), heads::file_name(object))
+/// The id and the name of some notes.
+type Named = (ObjectId, String);
+
+fn name_in(folder: &str, object: ObjectId) -> Named {
+    (object, format!("{folder}/{}", object.name_with(KIND)))
 }
 
-/// The archive, from the oldest notes on.
-async fn list(objects: &Objects) -> Result<Vec<ObjectId>, TierError> {
-    Ok(heads::parse_names(&objects.list_folder(&objects.commits_folder()).await?))
+/// The notes in a folder, from the oldest on.
+async fn list(objects: &Objects, folder: &str) -> Result<Vec<Named>, TierError> {
+    let names = objects.list_folder(folder).await?;
+    let parse = |name: &String| ObjectId::parse(name).filter(|of| of.name_with(KIND) == *name);
+    let listed = BTreeSet::from_iter(names.iter().filter_map(|(name, _)| parse(name)));
+    Ok(listed.into_iter().map(|object| name_in(folder, object)).collect())
 }
 
 /// Stores the notes for the head with this number.
@@ -70,15 +80,16 @@ pub(crate) async fn store(
     notes: &CommitNotes,
 ) -> Result<(), TierError> {
     let (objects, now_ms) = (writer.objects, notes.through.1);
-    let is_archived = !notes.committed.is_empty();
-    let object = ObjectId::new(if is_archived { now_ms } else { head }, nonce, COMMITS_PART);
-    let name = if is_archived { archived_name } else { heads::name }(objects, object);
+    let (object, name) = if notes.committed.is_empty() {
+        name_in(&objects.heads_folder(), ObjectId::new(head, nonce, PART))
+    } else {
+        name_in(&objects.commits_folder(), ObjectId::new(now_ms, nonce, PART))
+    };
     if notes.has_transactions && head.is_multiple_of(HEADS_PER_CLEANUP) {
         // A later cleanup makes up for any failure.
-        let listed = list(objects).await.unwrap_or_default().into_iter().take(DELETIONS_MAX);
-        let old = listed.filter(|object| object.version + KEPT_MS < now_ms);
-        let names = Vec::from_iter(old.map(|object| archived_name(objects, object)));
-        join_all(names.iter().map(|name| objects.delete(name))).await;
+        let listed = list(objects, &objects.commits_folder()).await.unwrap_or_default();
+        let old = listed.iter().filter(|(object, _)| object.version + KEPT_MS < now_ms);
+        join_all(old.take(DELETIONS_MAX).map(|(_, name)| objects.delete(name))).await;
     }
     writer.store(&name, seal_single(object, &encode(cluster, notes))).await
 }
@@ -87,11 +98,11 @@ pub(crate) async fn store(
 async fn read(
     objects: &Objects,
     cluster: ClusterId,
-    (object, name): (ObjectId, String),
+    (object, name): &Named,
 ) -> Result<Option<CommitNotes>, TierError> {
     let read = async || {
-        let damaged = |flaw| objects.error(TierErrorKind::Damaged, &name, flaw);
-        open_single(object, &objects.get(&name, None).await?).map_err(damaged)
+        let damaged = |flaw| objects.error(TierErrorKind::Damaged, name, flaw);
+        open_single(*object, &objects.get(name, None).await?).map_err(damaged)
     };
     match reread(read).await {
         Err(error) if error.kind == TierErrorKind::Unavailable => Err(error),
@@ -104,7 +115,7 @@ async fn read(
 pub struct StoredCommits {
     /// The last notes that go with the head, unless they are missing.
     pub current: Option<CommitNotes>,
-    archive: Vec<ObjectId>,
+    archive: Vec<Named>,
 }
 
 impl StoredCommits {
@@ -113,13 +124,11 @@ impl StoredCommits {
         cluster: ClusterId,
         version: u64,
     ) -> Result<StoredCommits, TierError> {
-        let archive = list(objects).await?;
-        let idle = heads::list(objects).await?.0.into_iter().filter(|of| of.part == COMMITS_PART);
-        let idle = Vec::from_iter(idle.map(|of| (of, heads::name(objects, of))));
-        let archived = Vec::from_iter(archive.iter().map(|of| (*of, archived_name(objects, *of))));
+        let archive = list(objects, &objects.commits_folder()).await?;
+        let idle = list(objects, &objects.heads_folder()).await?;
         let mut found = Vec::new();
-        for candidates in [idle, archived] {
-            for candidate in candidates.into_iter().rev() {
+        for candidates in [&idle, &archive] {
+            for candidate in candidates.iter().rev() {
                 // An upload that has not reached its head leaves notes with a higher version.
                 let notes = read(objects, cluster, candidate).await?;
                 if notes.as_ref().is_none_or(|notes| notes.version <= version) {
@@ -149,7 +158,7 @@ impl StoredCommits {
         visit(current);
         let is_enough = |(slot, ms): (Slot, u64)| slot == Slot::NONE || ms < since_ms;
         let mut older = stream::iter(self.archive.iter().rev())
-            .map(|object| read(objects, cluster, (*object, archived_name(objects, *object))))
+            .map(|named| read(objects, cluster, named))
             .buffered(CONCURRENT_READS);
         let mut covered = current.after;
         while current.has_transactions && !is_enough(covered) {

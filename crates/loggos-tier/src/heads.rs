@@ -24,10 +24,9 @@ use crate::store::PutMode;
 use crate::writer::{Writer, digest};
 
 /// The file extensions in the folder of heads, indexed by part number.
-const KINDS: [&str; 4] = ["head", "logs", "copies", "commits"];
+const KINDS: [&str; 4] = ["head", "logs", "copies", commits::KIND];
 const LOGS_PART: u32 = 1;
 const COPIES_PART: u32 = 2;
-pub(crate) const COMMITS_PART: u32 = 3;
 const FORK_MARK: &str = "fork";
 const FORK_TEXT: &[u8] = b"Two copies of one cluster use this tier. See `loggos tier status`.\n";
 /// The number of recent heads to keep, so that a reader can still fetch those it has just listed.
@@ -43,11 +42,11 @@ fn head_id(number: u64) -> ObjectId {
     ObjectId::new(number, 0, 0)
 }
 
-pub(crate) fn file_name(object: ObjectId) -> String {
+fn file_name(object: ObjectId) -> String {
     object.name_with(KINDS.get(object.part as usize).unwrap_or(&""))
 }
 
-pub(crate) fn name(objects: &Objects, object: ObjectId) -> String {
+fn name(objects: &Objects, object: ObjectId) -> String {
     format!("{}/{}", objects.heads_folder(), file_name(object))
 }
 
@@ -55,19 +54,14 @@ fn fork_mark(objects: &Objects) -> String {
     format!("{}/{FORK_MARK}", objects.heads_folder())
 }
 
-/// The objects among these files, sorted by number.
-pub(crate) fn parse_names(names: &[(String, u64)]) -> Vec<ObjectId> {
+/// Lists the folder of heads. Returns the objects sorted by number, and whether the fork marker is
+/// present.
+async fn list(objects: &Objects) -> Result<(Vec<ObjectId>, bool), TierError> {
+    let names = objects.list_folder(&objects.heads_folder()).await?;
     let parse = |name: &String| ObjectId::parse(name).filter(|object| file_name(*object) == *name);
     let mut listed = Vec::from_iter(names.iter().filter_map(|(name, _)| parse(name)));
     listed.sort_unstable();
-    listed
-}
-
-/// Lists the folder of heads. Returns the objects sorted by number, and whether the fork marker is
-/// present.
-pub(crate) async fn list(objects: &Objects) -> Result<(Vec<ObjectId>, bool), TierError> {
-    let names = objects.list_folder(&objects.heads_folder()).await?;
-    Ok((parse_names(&names), names.iter().any(|(name, _)| name == FORK_MARK)))
+    Ok((listed, names.iter().any(|(name, _)| name == FORK_MARK)))
 }
 
 fn head_numbers(listed: &[ObjectId]) -> impl DoubleEndedIterator<Item = u64> {
@@ -365,7 +359,7 @@ impl<'a> Heads<'a> {
     fn old(&self, newest: &Head, lineage: &Lineage, kept: u64) -> Vec<String> {
         let Some(previous) = &self.top else { return Vec::new() };
         let numbers = lineage.inherited_head + 1..=self.next_number.saturating_sub(kept);
-        let last_notes = self.listed.iter().rfind(|object| object.part == COMMITS_PART);
+        let last_notes = self.listed.iter().rfind(|object| object.part == commits::PART);
         let old = self.listed.iter().copied().filter(|object| {
             numbers.contains(&object.version)
                 && Some(object) != last_notes
