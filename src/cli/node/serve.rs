@@ -155,6 +155,7 @@ pub(crate) fn run(
     security: &NodeSecurityArgs,
     on_ready: fn(),
 ) -> Result<(), CliError> {
+    format::require_volume(&options.data, security.allow_volatile)?;
     if must_join(options) {
         options.init_file.as_deref().map(bootstrap::is_permitted).transpose()?;
         Joiner::new(options, security)?.join()?;
