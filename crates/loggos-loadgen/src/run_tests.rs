@@ -145,18 +145,18 @@ fn a_stall_across_the_warm_up_flatters_no_figure() {
 fn no_effect_is_tried_again_and_other_errors_count() {
     let server = NullServer::start(1);
     server.behaviour.fail_every.store(10, Ordering::SeqCst);
-    let (result, _) = run_on(&server, workload(300));
+    let (result, _) = run_on(&server, on_default_log(300));
     assert!(result.appends.ok > 0);
     assert_eq!((result.appends.failed, result.appends.unknown), (0, 0), "overloaded: again");
 
     *server.behaviour.error.lock().unwrap() = Some(ErrorCode::DiskFull);
-    let (result, _) = run_on(&server, workload(300));
+    let (result, _) = run_on(&server, on_default_log(300));
     assert!(result.appends.ok > 0 && result.appends.failed > 0, "{:?}", result.appends);
     assert_eq!(result.appends.unknown, 0);
     assert_eq!(result.first_error.as_deref(), Some("DiskFull: planted"));
 
     *server.behaviour.error.lock().unwrap() = Some(ErrorCode::OutcomeUnknown);
-    let (result, _) = run_on(&server, workload(300));
+    let (result, _) = run_on(&server, on_default_log(300));
     assert!(result.appends.unknown > 0 && result.appends.failed == 0, "{:?}", result.appends);
 }
 

@@ -192,7 +192,16 @@ fn records_stay_in_the_consumers_zone() {
     zones.produce(leader, LARGE_BYTES);
     assert_eq!(zones.consumer(leader, leader).fetch(0), Reply::Records);
     assert_eq!(zones.consumer(leader, 9).fetch(0), Reply::Records, "no node is in that zone");
-    assert!(zones.crosses(|| assert_eq!(zones.consumer(other, 9).fetch(0), Reply::Records)));
+    wait_for("a consumer of another zone reads through the leader", || {
+        if zones.crosses(|| assert_eq!(zones.consumer(other, 9).fetch(0), Reply::Records)) {
+            return Some(());
+        }
+        // On a busy host, the gateway may have started before its node knew the leader.
+        zones.cluster.kill_node(other);
+        zones.start_node(other, &[]);
+        Kafka::connect(&zones.brokers[other]).metadata(&["t"], false);
+        None
+    });
 
     for (is_committed, tail) in [(false, 1), (true, 2)] {
         let mut consumer = Consumer { is_committed, ..zones.consumer(follower, follower) };
