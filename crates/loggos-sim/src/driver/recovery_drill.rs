@@ -179,6 +179,9 @@ fn positions(gaps: &[(LogId, Range<u64>)]) -> BTreeSet<(LogId, Position)> {
 pub(super) struct Survivor {
     pub lone: LoneNode,
     gaps: Gaps,
+    /// The records that counted as lost when they were abandoned. A sweep that follows makes older
+    /// copies unusable, even if their records have been restored by then.
+    abandoned: Option<Vec<(LogId, Range<u64>)>>,
     /// The last slot that it had applied.
     applied: Slot,
     pub tails: BTreeMap<LogId, Position>,
@@ -232,6 +235,7 @@ impl Survivor {
         Ok(Some(Survivor {
             lone,
             gaps,
+            abandoned: None,
             applied,
             tails,
             runs,
@@ -339,6 +343,7 @@ impl Survivor {
         if !named.eq(reported) {
             return Err(format!("{lost:?} were lost, and its status has {:?}", status.lost));
         }
+        self.abandoned = Some(lost.clone());
         if let Some(lost) = status.lost.first() {
             let abandoned = self.lone.ask(|client| client.abandon((), lost.slot));
             abandoned.map_err(|code| format!("it refuses to abandon {lost:?}: {code:?}"))?;
@@ -377,7 +382,8 @@ impl Survivor {
         let was_removed =
             |at| checker.removed_in(log, Position(at)).is_some_and(|slot| slot <= self.applied);
         for (position, found) in (from.0..self.tails[&log].0).zip(read) {
-            let is_lost = lost.iter().any(|(of, gap)| *of == log && gap.contains(&position));
+            let [is_lost, is_abandoned] = [&lost, self.abandoned.as_ref().unwrap_or(&lost)]
+                .map(|gaps| gaps.iter().any(|(of, gap)| *of == log && gap.contains(&position)));
             let chosen = checker.record(log, Position(position));
             let (may_abort, must_abort) = match checker.resolution(log, Position(position)) {
                 Resolution::Plain => (false, false),
@@ -391,7 +397,7 @@ impl Survivor {
                 }
                 _ if must_abort || was_removed(position) => false,
                 ReadRecord { content, timestamp_ms, .. } => {
-                    !is_lost && content.map(|content| (content, timestamp_ms)) == chosen
+                    !is_abandoned && content.map(|content| (content, timestamp_ms)) == chosen
                 }
             };
             if !is_right {
