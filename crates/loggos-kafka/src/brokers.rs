@@ -212,14 +212,20 @@ impl Brokers {
     /// A client that is given no running leader backs off for longer than an election takes. If a
     /// producer reached a new leader too early, its first batches would be refused and later ones
     /// could overtake their retries.
-    pub(crate) async fn wait_for_claims(&self) {
+    ///
+    /// With `needs_epochs`, it also waits for the groups that have had no epoch yet.
+    pub(crate) async fn wait_for_claims(&self, needs_epochs: bool) {
+        if needs_epochs {
+            self.ensure_registered().await;
+        }
         let claims = async {
             let mut views = self.groups.subscribe();
             _ = views.wait_for(|views| !views.iter().any(GroupView::is_failing_over)).await;
             for group in 0..GROUPS_MAX as u16 {
                 let Some(leadership) = self.leadership(GroupId(group)) else { continue };
                 let named = self.leader_of(GroupId(group));
-                if let Some(named) = named.filter(|_| leadership.latest().is_some()) {
+                let is_due = needs_epochs && !self.lacks_epochs(GroupId(group));
+                if let Some(named) = named.filter(|_| is_due || leadership.latest().is_some()) {
                     leadership.wait_for_claim_of(named.id).await;
                 }
             }

@@ -65,7 +65,10 @@ impl Call for Metadata {
         if self.may_create && caller.app.options.creates_topics {
             create_missing(caller, &mut found).await;
         }
-        caller.app.brokers.wait_for_claims().await;
+        // A restored topic has no leader without an epoch, and some calls of librdkafka fail on
+        // that.
+        let is_restored = found.iter().flat_map(|(_, it)| it).any(|it| it.leader_epoch_min() > 0);
+        caller.app.brokers.wait_for_claims(is_restored).await;
         let cluster = caller.app.brokers.cluster().await;
         // Until the catalog is loaded, an empty topic list would be misleading. Send an empty
         // broker list too, which makes clients retry.
