@@ -68,7 +68,7 @@ fn eviction(group: &StoredGroup) -> Vec<Change> {
     let mut header = group.header.clone();
     if header.state != State::Empty {
         if !uses_consumer_protocol(&header) {
-            header.leader.clear();
+            // The leader stays, as the sign that members were evicted.
             header.protocol.clear();
         }
         header.state = State::Empty;
