@@ -1,7 +1,7 @@
 //! The notes on transactions that are stored with each head.
 //!
-//! Notes that list commits form an archive, in a folder of their own and named by their time. The
-//! others only show that nothing has happened since, so they are deleted together with their heads.
+//! Once a group has used transactions, its notes form an archive, in a folder of their own and
+//! named by their time. Until then only the last ones matter, so they are deleted with their heads.
 
 use std::collections::BTreeSet;
 
@@ -80,10 +80,10 @@ pub(crate) async fn store(
     notes: &CommitNotes,
 ) -> Result<(), TierError> {
     let (objects, now_ms) = (writer.objects, notes.through.1);
-    let (object, name) = if notes.committed.is_empty() {
-        name_in(&objects.heads_folder(), ObjectId::new(head, nonce, PART))
-    } else {
+    let (object, name) = if notes.has_transactions {
         name_in(&objects.commits_folder(), ObjectId::new(now_ms, nonce, PART))
+    } else {
+        name_in(&objects.heads_folder(), ObjectId::new(head, nonce, PART))
     };
     if notes.has_transactions && head.is_multiple_of(HEADS_PER_CLEANUP) {
         // A later cleanup makes up for any failure.
@@ -142,7 +142,7 @@ impl StoredCommits {
 
     /// Whether the store shows that the group has used transactions.
     pub fn has_transactions(&self) -> bool {
-        !self.archive.is_empty() || self.current.as_ref().is_some_and(|of| of.has_transactions)
+        !self.archive.is_empty()
     }
 
     /// Passes the current notes to `visit`, and then older ones. Returns whether they have every

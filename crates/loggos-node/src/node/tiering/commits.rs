@@ -30,8 +30,8 @@ impl Commits {
         let participant = at.machine.logs().transactions();
         let (journal, through) = (participant.journal(), (at.machine.applied(), now_ms));
         let committed = Vec::from_iter(journal.after(self.stored.0).0);
-        // Notes without commits are not kept, so the next ones must cover their slots again.
-        self.sent = if committed.is_empty() { self.stored } else { through };
+        // Only the notes of a group with transactions are kept.
+        self.sent = if has_transactions { through } else { self.stored };
         Some(CommitNotes {
             version: at.tier.version(),
             has_transactions,
