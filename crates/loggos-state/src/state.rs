@@ -560,7 +560,13 @@ impl StateMachine {
                 if let (Some(mail), Some(name)) = (&mut self.mail, self.logs.name(command.log)) {
                     mail.release_name(name, command.log);
                 }
+                let was_being_restored = self.logs.is_being_restored();
                 if self.logs.delete(command.log) {
+                    if was_being_restored {
+                        // Restored records come without their commits.
+                        let journal = Journal::beginning_after(self.applied, self.timestamp_ms);
+                        self.logs.participant.set_journal(journal);
+                    }
                     self.producers.on_log_deleted(command.log, self.time_ms);
                     self.tier.iter_mut().for_each(|tier| tier.set_own_retention(command.log, None));
                     CommandOutcome::LogDeleted(command.log)

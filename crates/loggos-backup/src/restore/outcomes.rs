@@ -61,13 +61,18 @@ impl Outcomes {
             point.transactions.commits.as_ref().map_or(Ok(Vec::new()), |of| of.read(store))
         };
         let (in_base, mut commits) = (base.map(read).transpose()?.unwrap_or_default(), Vec::new());
-        // A log that was created and deleted between two points is in neither.
-        let saved = BTreeSet::from_iter(base.into_iter().chain(later).flat_map(Point::log_ids));
+        // No point has the records that were trimmed before their log was first saved.
+        let mut firsts =
+            BTreeMap::from_iter(base.into_iter().flat_map(Point::log_ids).map(|log| (log, 0)));
+        for log in later.iter().flat_map(|point| &point.logs) {
+            firsts.entry(log.log).or_insert(log.first);
+        }
         for point in later {
-            let is_left_out = |log| {
-                !saved.contains(&log) || short.get(&log).is_some_and(|from| *from <= point.number)
+            let is_left_out = |of: Written| {
+                firsts.get(&of.log).is_none_or(|first| of.first < *first)
+                    || short.get(&of.log).is_some_and(|from| *from <= point.number)
             };
-            commits.extend(read(point)?.into_iter().map(|of| (of, is_left_out(of.log))));
+            commits.extend(read(point)?.into_iter().map(|of| (of, is_left_out(of))));
         }
         let (outcomes, needed_from_ms) = Outcomes::select(&in_base, &commits, until_ms);
         let lacks_commits = |point: &&Point| {
@@ -82,7 +87,7 @@ impl Outcomes {
             uninformed_point: later.iter().rfind(lacks_commits).map(|of| of.number),
             has_unsaved_log: commits
                 .iter()
-                .any(|(of, _)| !saved.contains(&of.log) && in_time.contains(&identify(of))),
+                .any(|(of, _)| !firsts.contains_key(&of.log) && in_time.contains(&identify(of))),
             ..outcomes
         })
     }

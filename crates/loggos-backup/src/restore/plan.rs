@@ -57,10 +57,12 @@ pub struct Contents {
     pub misdated_records: u64,
     /// How many positions are gaps.
     removed_records: u64,
-    /// The logs that have gaps for aborted records, by source id.
-    pub(super) logs_with_aborts: BTreeSet<u32>,
+    /// Whether some gaps stand for aborted records.
+    pub has_aborts: bool,
     /// The time from which each log's retention deletes restored records, with the log's name.
     expiries: Vec<(u64, String)>,
+    /// The timestamp of each log's newest record, by source id.
+    pub(super) newest_ms: BTreeMap<u32, u64>,
 }
 
 /// A key space as it will be restored.
@@ -75,10 +77,6 @@ pub struct SpaceContents {
 impl Contents {
     pub fn records(&self) -> u64 {
         self.logs.iter().map(|log| log.tail - log.first).sum::<u64>() - self.removed_records
-    }
-
-    pub fn has_aborts(&self) -> bool {
-        !self.logs_with_aborts.is_empty()
     }
 
     /// The logs whose retention would delete restored records if it were applied now.
@@ -125,6 +123,8 @@ pub struct RestorePlan<'a> {
     pub(super) compactions: BTreeMap<u32, CompactionSettings>,
     /// Whether the plan needs the feature level of compaction by key.
     pub(super) has_gaps: bool,
+    /// Whether the source has used transactions.
+    pub(super) has_transactions: bool,
     /// Whether records that were copied again follow newer ones, and so must be backdated.
     pub(super) is_reordered: bool,
     /// The logs' local retentions, by source id.
@@ -157,6 +157,7 @@ impl<'a> RestorePlan<'a> {
             expanded: BTreeSet::new(),
             compactions: BTreeMap::new(),
             has_gaps: false,
+            has_transactions: false,
             is_reordered: false,
         }
     }
@@ -226,7 +227,7 @@ impl<'a> RestorePlan<'a> {
 
     /// Describes the logs as they will be restored, without keys or access tokens.
     fn verify_logs(&self, on_read: impl FnMut(u64)) -> Result<Contents, BackupError> {
-        let (mut misdated, mut removed, mut logs_with_aborts) = (0, 0, BTreeSet::new());
+        let (mut misdated, mut removed, mut has_aborts) = (0, 0, false);
         let mut tails = self.logs.values().map(|log| (log.log, log.first)).collect();
         // A lost record's placeholder may exceed its log's size limit. The limit is then raised.
         let mut limits: BTreeMap<_, _> =
@@ -237,7 +238,7 @@ impl<'a> RestorePlan<'a> {
                 if is_misdated(run.timestamp_ms, self.now_ms) { u64::from(run.records) } else { 0 };
             if run.is_gap() {
                 removed += u64::from(run.records);
-                logs_with_aborts.extend(run.is_aborted().then_some(run.log));
+                has_aborts |= run.is_aborted();
                 return Ok(());
             }
             extents.entry(run.log).or_default().add(&run);
@@ -270,12 +271,13 @@ impl<'a> RestorePlan<'a> {
         });
         Ok(Contents {
             expiries: expiries.collect(),
+            newest_ms: extents.iter().map(|(id, extent)| (*id, extent.newest_ms)).collect(),
             logs: logs.collect(),
             key_spaces: Vec::new(),
             access_tokens: 0,
             misdated_records: misdated,
             removed_records: removed,
-            logs_with_aborts,
+            has_aborts,
         })
     }
 

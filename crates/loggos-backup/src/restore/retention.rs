@@ -7,6 +7,7 @@ use crate::runs::Run;
 /// The records that a restore writes to one log, as a retention measures them.
 #[derive(Default)]
 pub(super) struct Extent {
+    pub newest_ms: u64,
     /// The position and timestamp of the first record.
     oldest: Option<(u64, u64)>,
     bytes: u64,
@@ -15,6 +16,7 @@ pub(super) struct Extent {
 impl Extent {
     pub(super) fn add(&mut self, run: &Run) {
         self.oldest.get_or_insert((run.first, run.timestamp_ms));
+        self.newest_ms = self.newest_ms.max(run.timestamp_ms);
         self.bytes += run.block.len() as u64;
     }
 

@@ -169,6 +169,7 @@ impl<'a> Selection<'a> {
             expanded: self.expanded_logs(),
             compactions: self.compactions(),
             has_gaps: self.points.iter().any(|point| !point.compacted.is_empty()),
+            has_transactions: self.points.iter().any(|point| point.transactions.are_used),
             is_reordered: self.points.iter().any(|point| point.transactions.affect_records()),
             ..plan
         }

@@ -17,6 +17,7 @@ use loggos_client::LogStatus;
 use loggos_client::blocking::Client;
 use loggos_io::tier::{ObjectId, RecordBlock, StoredLog, TierError, TierErrorKind};
 use loggos_protocol::Token;
+use loggos_protocol::internal_logs::is_internal;
 use loggos_protocol::mail::recovered_name;
 use loggos_protocol::tier;
 use loggos_stores::tier::{OWNER, open_without_deadline};
@@ -27,7 +28,7 @@ use tokio::runtime::{Builder, Runtime};
 use self::reader::StoredRuns;
 pub use self::transactions::Doubt;
 use super::outcomes::{Outcomes, identify};
-use super::plan::{RestorePlan, Source};
+use super::plan::{Contents, RestorePlan, Source};
 use crate::error::BackupError;
 use crate::runs::RunSource;
 
@@ -110,6 +111,7 @@ impl StoredTier {
         plan.compactions =
             self.logs().filter_map(|(log, stored)| Some((log, stored.compaction?))).collect();
         plan.has_gaps = !plan.compactions.is_empty();
+        plan.has_transactions = self.has_transactions();
         plan.outcomes = Some(&self.outcomes);
         plan
     }
@@ -131,6 +133,40 @@ impl StoredTier {
             self.outcomes = Outcomes::withholding(&torn);
             BTreeSet::from_iter(torn.iter().map(identify)).len()
         }))
+    }
+
+    /// Says why the restored records may include one without an earlier one of another log.
+    pub fn skew(&self, contents: &Contents) -> Option<String> {
+        let is_used = |(id, log): &(u32, &StoredLog)| {
+            !is_internal(&log.config.name) && (*id != 0 || log.tail.max(log.tiered_end).0 > 0)
+        };
+        // These have records from objects that are newer than their group's head.
+        let mut overtaken = BTreeMap::<_, Vec<_>>::new();
+        for (id, _) in self.logs().filter(|of| is_used(of) && of.1.tiered_end > of.1.tail) {
+            overtaken.entry(LogId(id).group()).or_default().push(id);
+        }
+        let mut newest = BTreeMap::<GroupId, u64>::new();
+        for (id, ms) in &contents.newest_ms {
+            let known = newest.entry(LogId(*id).group()).or_default();
+            *known = (*ms).max(*known);
+        }
+        for (id, log) in self.logs().filter(is_used) {
+            let (name, group) = (&log.config.name, LogId(id).group());
+            if log.tiered_end < log.tail && contents.newest_ms.keys().any(|other| *other != id) {
+                return Some(format!("the newest records of {name:?} were not tiered yet"));
+            }
+            // The head shows how far the log had come only as of its own time.
+            let stored = &self.groups[usize::from(group.0)];
+            let head_ms = stored.commits.current.as_ref().map_or(0, |notes| notes.through.1);
+            if overtaken.get(&group).is_some_and(|ids| ids.iter().any(|other| *other != id))
+                || newest.iter().any(|(other, ms)| *other != group && *ms > head_ms)
+            {
+                return Some(format!(
+                    "{name:?} was last described before other logs' newest records"
+                ));
+            }
+        }
+        None
     }
 
     /// The number of objects newer than the manifest heads. Their records are not restored.

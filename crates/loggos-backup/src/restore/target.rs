@@ -154,7 +154,8 @@ impl RestoreTarget {
             self.raise_feature_level(compaction::FEATURE_LEVEL)?;
             self.permit_batches()?;
         }
-        if !contents.logs_with_aborts.is_empty() {
+        let has_transactions = plan.has_transactions || contents.has_aborts;
+        if has_transactions {
             self.raise_feature_level(transaction::FEATURE_LEVEL)?;
             self.permit_batches()?;
         }
@@ -188,9 +189,9 @@ impl RestoreTarget {
         }
         let written = self.write_records(plan, contents, &made, on_read)?;
         self.groups.iter().try_for_each(GroupWriter::check_timestamps)?;
-        self.note_aborts(
-            contents.logs_with_aborts.iter().map(|log| id_of(*log).group()).collect(),
-        )?;
+        if has_transactions {
+            self.note_transactions(made.keys().map(|log| id_of(*log).group()).collect())?;
+        }
         for (space, store) in &plan.key_spaces {
             let keys = space.read_keys(store)?;
             self.client
@@ -225,9 +226,10 @@ impl RestoreTarget {
         unreadable.map_or(Ok(()), |log| Err(BackupError::CatalogUnreadable(log)))
     }
 
-    /// Makes these groups refuse backups by versions that would mistake their gaps for compaction,
-    /// or for damage in the tier. Any change to their transactions does that.
-    fn note_aborts(&self, groups: BTreeSet<GroupId>) -> Result<(), BackupError> {
+    /// Marks these groups as having used transactions, which any change to their transactions does.
+    /// A restore of them then knows that it lacks the old commits. They also refuse backups by
+    /// versions that would mistake their gaps for compaction, or for damage in the tier.
+    fn note_transactions(&self, groups: BTreeSet<GroupId>) -> Result<(), BackupError> {
         for group in groups {
             let (group, change) = (self.client.of_group(group), TransactionChange::Expire);
             _ = group.block_on(async |group| group.change_transaction(change).await)?;

@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 
 use loggos_backup::{Contents, StoredTier};
-use loggos_protocol::internal_logs::is_internal;
 use serde::Serialize;
 use serde_json::json;
 
@@ -73,30 +72,24 @@ pub(super) fn restore(url: &str, args: &RestoreArgs) -> Result<(), CliError> {
         "warning: a tier has no keys or access tokens, and none of the records that were still on \
          the disks (at least {untiered}); new records will reuse their positions"
     );
-    if left_out > 0 {
-        note!(
-            "{left_out} transactions are left out, because the tier may have only a part of each; \
-             --allow-torn-transactions restores those parts"
-        );
-    }
     let mut objections = objections_to(&tier, args);
     objections.extend(match torn {
-        Some(torn) => torn.err().map(|doubt| Objection::torn(&doubt.to_string(), args)),
+        Some(Err(doubt)) => Some(Objection::torn(&doubt.to_string(), args)),
+        Some(Ok(_)) => (!gaps.is_empty()).then(|| Objection::torn("records are missing", args)),
         // In the tier of an earlier version, only the gaps of aborted records reveal transactions.
-        None if tier.has_transactions() || contents.has_aborts() => {
+        None if tier.has_transactions() || contents.has_aborts => {
             Some(Objection::torn("each log ends at its last tiered record", args))
         }
         None => None,
     });
-    let is_behind_another = |log: &&LogReport<'_>| {
-        log.tail < log.last_known_tail
-            && !is_internal(log.name)
-            && logs.iter().any(|other| other.name != log.name && other.first < other.tail)
-    };
-    if let Some(log) = logs.iter().find(is_behind_another) {
-        let why = format!("the newest records of {:?} were not tiered yet", log.name);
-        objections.push(Objection::skew(&why, args));
+    if left_out > 0 {
+        let effect = format!(
+            "{left_out} transactions are left out, because the tier may have only a part of each \
+             (--allow-torn-transactions restores those parts)"
+        );
+        objections.push(Objection::gaps(effect, args));
     }
+    objections.extend(tier.skew(&contents).map(|why| Objection::skew(&why, args)));
     let mut output = write_plan(target, (&plan, &contents), objections, args)?;
     if args.json {
         output.json(&json!({

@@ -174,15 +174,70 @@ fn tier_gives_back_each_transaction_whole_or_not_at_all() {
     });
     source.kill_node(0);
     let line = format!("restore --from-tier {tier} --allow-skew");
-    for (flag, expected) in [("", "0:whole 2:plain"), (ALLOW_TORN, "0:whole 1:torn 2:plain")] {
+    let said = Cluster::start(1).command(&line).unwrap_err();
+    assert!(said.contains("1 transactions are left out"), "{said}");
+    for (flag, expected) in
+        [("--allow-gaps", "0:whole 2:plain"), (ALLOW_TORN, "0:whole 1:torn 2:plain")]
+    {
         let target = Cluster::start(1);
-        target.command(format!("{line} {flag}").trim()).unwrap();
+        target.command(&format!("{line} {flag}")).unwrap();
         assert_eq!(names.map(|name| listed(&target, name)), [expected, "0:whole"]);
     }
 
     std::fs::remove_dir_all(format!("{tier}/commits-0001")).unwrap();
     let said = Cluster::start(1).command(&line).unwrap_err();
     assert!(said.contains("group 1 has not stored") && said.contains(ALLOW_TORN), "{said}");
+}
+
+#[test]
+fn tier_whose_group_was_described_too_early_is_restored_only_with_a_flag() {
+    let mut source = started(1, "2");
+    let ((names, logs), tier) = (pair(&source), set_tier(&source));
+    wait_until_stored(&tier, names[1], [0, 0, 0]);
+    let heads = format!("{tier}/heads-{:04}", logs[1].log().group().0);
+    source.kill_node(0);
+    let early = files(heads.as_ref());
+    source.start_node(0);
+    open(&source, names[0]).append(&["later"]).unwrap();
+    wait_until_stored(&tier, names[0], [0, 1, 1]);
+    source.kill_node(0);
+    files(heads.as_ref()).keys().for_each(|path| std::fs::remove_file(path).unwrap());
+    early.iter().for_each(|(path, bytes)| std::fs::write(path, bytes).unwrap());
+    let said = messages(&command(&Cluster::start(1), &["restore", "--from-tier", &tier]), 3);
+    assert!(said.contains("last described before") && said.contains("--allow-skew"), "{said}");
+}
+
+#[test]
+fn restored_transactions_are_not_taken_for_plain_records() {
+    let source = started(1, "2");
+    let (set, (_, logs)) = (folder(&source), pair(&source));
+    let torn = Open::with(&logs, "slow");
+    let until = a_moment();
+    torn.end(true);
+    backup(&source, &set);
+    let (second, set) = (restored(&set, &[]), format!("{set}-2"));
+    backup(&second, &set);
+    let line = ["restore", "--from", &set, "--until", &until, "--allow-gaps"];
+    let said = messages(&command(&Cluster::start(1), &line), 3);
+    assert!(said.contains(ALLOW_TORN), "{said}");
+}
+
+#[test]
+fn restore_to_a_time_leaves_out_a_transaction_that_a_new_log_has_lost() {
+    let source = started(1, "2");
+    let set = folder(&source);
+    source.client().append(&["older"]).unwrap();
+    backup(&source, &set);
+    let (names, logs) = pair(&source);
+    for body in ["trimmed", "kept"] {
+        Open::with(&logs, body).end(true);
+    }
+    let until = a_moment();
+    assert_eq!(listed(&source, names[1]), "0:trimmed 1:kept");
+    logs[1].trim(Position(1), None).unwrap();
+    backup(&source, &set);
+    let target = restored(&set, &["--until", &until, "--allow-gaps"]);
+    assert_eq!(names.map(|name| listed(&target, name)), ["1:kept"; 2]);
 }
 
 #[test]
