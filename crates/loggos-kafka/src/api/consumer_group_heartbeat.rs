@@ -96,7 +96,7 @@ impl Call for ConsumerGroupHeartbeat {
         })?;
         Ok(Self {
             group,
-            claim: Claim { generation, identity },
+            claim: Claim { generation, identity, ..Claim::default() },
             changes: Changes { names, pattern, rack, ..Changes::default() },
             rebalance_timeout,
             assignor,

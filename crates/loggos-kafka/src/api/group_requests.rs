@@ -24,7 +24,8 @@ pub(super) fn read_identity(input: &mut Reader, instance_since: i16) -> Decoded<
 }
 
 pub(super) fn read_claim(input: &mut Reader, instance_since: i16) -> Decoded<Claim> {
-    Ok(Claim { generation: input.i32()?, identity: read_identity(input, instance_since)? })
+    let (generation, identity) = (input.i32()?, read_identity(input, instance_since)?);
+    Ok(Claim { generation, identity, ..Claim::default() })
 }
 
 pub(super) fn read_group_names(input: &mut Reader) -> Decoded<Vec<String>> {

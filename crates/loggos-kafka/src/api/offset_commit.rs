@@ -79,8 +79,23 @@ impl CommittedTopics {
 impl OffsetCommit {
     async fn commit(&mut self, caller: &Caller) -> Result<(), Code> {
         let shard = shard(caller, &self.group)?;
-        shard.commit(&self.group, self.claim.clone(), self.topics.accept(caller).await?).await
+        let offsets = self.topics.accept(caller).await?;
+        let may_be_outdated = self.claim.generation < 0 && may_be_outdated(caller, &offsets);
+        shard.commit(&self.group, Claim { may_be_outdated, ..self.claim.clone() }, offsets).await
     }
+}
+
+/// Whether an offset is beyond the end that a restore or a recovery has left, without the epoch
+/// that would show that it was read afterwards.
+fn may_be_outdated(caller: &Caller, offsets: &OffsetsByTopic) -> bool {
+    offsets.iter().any(|(name, of_topic)| {
+        let Some(topic) = caller.app.topics.cached(name) else { return false };
+        let divergence = caller.client.cluster_id().and_then(|own| topic.divergence_into(own.0));
+        of_topic.partitions.iter().any(|(index, new)| {
+            new.leader_epoch < topic.record_epoch()
+                && divergence.is_some_and(|it| new.offset > it.end(*index) as i64)
+        })
+    })
 }
 
 impl Call for OffsetCommit {

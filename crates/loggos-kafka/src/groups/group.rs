@@ -121,7 +121,7 @@ impl Group {
     ) -> Result<(), Code> {
         if self.has_consumers() {
             self.consumers.permit_commit(&mut self.membership, claim, offsets)
-        } else if self.awaits_evicted_members() && self.would_skip(offsets) {
+        } else if claim.may_be_outdated && self.awaits_evicted_members() {
             // Once it is told that it is unknown, aiokafka commits its position as a non-member.
             Err(Code::UnknownMemberId)
         } else {
@@ -133,17 +133,6 @@ impl Group {
     fn awaits_evicted_members(&self) -> bool {
         let header = &self.membership.header;
         header.state == State::Empty && !header.leader.is_empty() && !uses_consumer_protocol(header)
-    }
-
-    /// Whether any of these offsets is beyond the committed one.
-    fn would_skip(&self, offsets: &OffsetsByTopic) -> bool {
-        let committed = self.offsets.all();
-        offsets.iter().any(|(name, topic)| {
-            topic.partitions.iter().any(|(index, new)| {
-                let old = committed.get(name).and_then(|of| of.partitions.get(index));
-                new.offset > old.map_or(0, |old| old.offset)
-            })
-        })
     }
 
     /// Like [`Group::permit_commit`], with the answers that a producer expects. Older producers

@@ -120,6 +120,7 @@ impl Fixture {
                 Claim {
                     generation: header.generation,
                     identity: Identity { member, ..newcomer(instance) },
+                    ..Claim::default()
                 }
             }
             other => panic!("{other:?}"),

@@ -97,7 +97,9 @@ fn a_restore_ends_the_epoch_and_the_memberships_of_its_backup() {
     seen.assert_diverged(&brokers[0], 10, 25);
     member.kafka = Consumer::at_coordinator(&brokers, "g").0.kafka;
     assert_eq!(member.commit("t", 20, ""), Err(Code::UnknownMemberId.into()));
-    assert_eq!(Consumer::at_coordinator(&brokers, "g").0.commit("t", 3, ""), Ok(()), "it is empty");
+    let (mut outsider, _) = Consumer::at_coordinator(&brokers, "g");
+    assert_eq!(outsider.commit("t", 20, ""), Err(Code::UnknownMemberId.into()), "as aiokafka does");
+    assert_eq!(outsider.commit("t", 3, ""), Ok(()), "it is empty");
 }
 
 #[test]
