@@ -79,6 +79,13 @@ pub(super) fn target(name: &str) -> Result<TargetArgs, CliError> {
     parsed.and_then(|matches| TargetArgs::from_arg_matches(&matches)).map_err(CliError::usage)
 }
 
+/// The variables that choose a cluster or an identity, each with the profile's flag that does too.
+const RIVAL_VARIABLES: [(&str, &str); 3] = [
+    ("LOGGOS_TARGET", "target"),
+    ("LOGGOS_TOKEN", "token-file"),
+    ("LOGGOS_TOKEN_FILE", "token-file"),
+];
+
 /// Adds the flags of the profile that `line` names, or else of the `default` one.
 pub(super) fn expand(
     mut line: Vec<OsString>,
@@ -98,7 +105,18 @@ pub(super) fn expand(
         _ => None,
     };
     let Some(name) = name else { return Ok(line) };
-    let unset = read(&existing(&name)?)?
+    let profile = read(&existing(&name)?)?;
+    for (variable, long) in RIVAL_VARIABLES.into_iter().filter(|_| !typed.has("profile")) {
+        let given = std::env::var(variable).ok().filter(|value| !value.is_empty());
+        let is_typed = flag(long).is_none_or(|arg| typed.has(arg.get_id().as_str()));
+        if !is_typed && given.zip(profile.get(long)).is_some_and(|(given, own)| given != *own) {
+            return Err(CliError::usage(format!(
+                "{variable} contradicts the profile {name:?} of LOGGOS_PROFILE: unset one of them, \
+                 or add --profile or --{long}"
+            )));
+        }
+    }
+    let unset = profile
         .into_iter()
         .chain([("profile".to_owned(), name)])
         .filter(|(long, _)| flag(long).is_some_and(|arg| !typed.has(arg.get_id().as_str())));

@@ -44,13 +44,20 @@ pub(crate) fn run(args: &SetupArgs) -> Result<(), CliError> {
     cert::check_cluster_name(&args.cluster)?;
     let dir = args.dir.clone().unwrap_or_else(|| args.cluster.clone().into());
     let is_new = args.add.is_empty();
-    let nodes = if is_new { create_cluster(args, &dir)? } else { plan_joins(args, &dir)? };
+    let mut nodes = if is_new { create_cluster(args, &dir)? } else { plan_joins(args, &dir)? };
     let authority = cert::load_authority(&dir)?;
     let data = match &args.data {
         Some(data) => data.as_str().into(),
         None if is_new => format!("{CONFIG_FOLDER}/data").into(),
-        None => data_of_first_node(&dir)?,
+        None => setting_of_first_node(&dir, "data").ok_or_else(|| {
+            let path = folder_of(&dir, NodeId(1)).join(SETTINGS);
+            CliError::file(&path, "cannot read the setting `data`: add --data")
+        })?,
     };
+    // A node that cannot use the tier gets no vote.
+    if let Some(allowed) = setting_of_first_node(&dir, "tier-dir") {
+        nodes.iter_mut().for_each(|node| node.first_start.push(("tier-dir", allowed.clone())));
+    }
     let mut output = Output::stdout();
     output.set_effect(format!("the folders in {} are written", dir.display()));
     for node in &nodes {
@@ -161,11 +168,9 @@ fn check_replacement(
     }))
 }
 
-fn data_of_first_node(dir: &Path) -> Result<Value, CliError> {
-    let path = folder_of(dir, NodeId(1)).join(SETTINGS);
-    let data = fs::read_to_string(&path).ok().and_then(|text| text.parse::<Table>().ok());
-    let data = data.and_then(|mut settings| settings.remove("data"));
-    data.ok_or_else(|| CliError::file(&path, "cannot read the setting `data`: add --data"))
+fn setting_of_first_node(dir: &Path, name: &str) -> Option<Value> {
+    let text = fs::read_to_string(folder_of(dir, NodeId(1)).join(SETTINGS)).ok()?;
+    text.parse::<Table>().ok()?.remove(name)
 }
 
 /// Numbers the hosts, and rejects those that could not be members.

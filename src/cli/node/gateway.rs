@@ -18,7 +18,7 @@ use tracing::info;
 
 use super::kafka::KafkaPort;
 use super::listen::ListenAddress;
-use super::security::{NodeSecurity, check_exposure, check_private};
+use super::security::{NodeSecurity, check_exposure, check_private, path_of};
 use crate::cli::args::{GatewayArgs, InsecureArgs, KafkaPortArgs};
 use crate::cli::client::targets::look_up;
 use crate::cli::error::CliError;
@@ -62,8 +62,10 @@ pub(crate) fn run(args: &GatewayArgs) -> Result<(), CliError> {
     if args.tls_verify_clients && !serves_https {
         return Err(CliError::usage("--tls-verify-clients needs --tls-cert"));
     }
-    if let Some((_, key)) = files.as_ref().and_then(|files| files.own.as_ref()) {
-        check_private(key, args.insecure)?;
+    let key = files.as_ref().and_then(|files| Some(files.own.as_ref()?.1.clone()));
+    for secret in key.into_iter().chain(path_of(&args.credentials.token_file, "LOGGOS_TOKEN_FILE"))
+    {
+        check_private(&secret, args.insecure)?;
     }
     let reloader =
         files.map(|files| Reloader::start(files, None)).transpose().map_err(CliError::usage)?;

@@ -104,6 +104,9 @@ impl ListenAddress {
         match self {
             ListenAddress::Fixed(_, addresses) => first_free(bind, addresses),
             ListenAddress::Named(name) => match look_up(name) {
+                Ok(addresses) if addresses.iter().all(|at| at.ip() == DEBIAN_OWN_ADDRESS) => {
+                    everywhere(bind, name, "resolves only to loopback on this host")
+                }
                 Ok(addresses) => match first_bindable(bind, &addresses) {
                     Some(listening) => listening,
                     None => everywhere(bind, name, "does not resolve to an address of this host"),
@@ -113,6 +116,9 @@ impl ListenAddress {
         }
     }
 }
+
+/// The address that Debian's and Ubuntu's `/etc/hosts` give to the host's own name.
+const DEBIAN_OWN_ADDRESS: Ipv4Addr = Ipv4Addr::new(127, 0, 1, 1);
 
 impl fmt::Display for ListenAddress {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

@@ -37,7 +37,7 @@ fn read_tokens(path: &Path) -> Result<Vec<Secret>, CliError> {
 }
 
 /// The path from the flag, or else from the environment variable.
-fn path_of(flag: &Option<PathBuf>, variable: &str) -> Option<PathBuf> {
+pub(super) fn path_of(flag: &Option<PathBuf>, variable: &str) -> Option<PathBuf> {
     flag.clone()
         .or_else(|| std::env::var_os(variable).filter(|path| !path.is_empty()).map(Into::into))
 }

@@ -86,11 +86,11 @@ fn the_habits_of_other_tools_work() {
             "",
         ),
         (
-            "export LOGGOS_TARGET=:1 LOGGOS_PROFILE=p; loggos lock job -- echo --profile",
+            "unset LOGGOS_TARGET; export LOGGOS_PROFILE=p; loggos lock job -- echo --profile",
             "--profile\n",
         ),
         ("export LOGGOS_PROFILE=q; loggos tail a --profile p", "20\n"),
-        ("export LOGGOS_PROFILE=p LOGGOS_TOKEN_FILE=missing; loggos tail a", "20\n"),
+        ("export LOGGOS_TARGET=:1 LOGGOS_TOKEN_FILE=missing; loggos tail a --profile p", "20\n"),
         ("loggos tail a --profile q --target $LOGGOS_TARGET", "20\n"),
         (
             "loggos profile delete p; loggos profile list | cut -d ' ' -f -3",
@@ -108,6 +108,8 @@ fn the_habits_of_other_tools_work() {
         (r"printf '\377\376a\0' | loggos append", 2, "UTF-16"),
         ("loggos read a --log a", 2, "cannot be used with"),
         ("loggos read --profile p", 2, "no profile"),
+        ("export LOGGOS_PROFILE=q; loggos trim --all", 2, "LOGGOS_TARGET contradicts the profile"),
+        ("loggos kv export --space misspelt", 3, "has never had a key"),
         ("loggos profile delete ../q", 2, "not a valid profile name"),
         ("export LOGGOS_PROFILE=q; loggos restore --from set", 2, "--target"),
         ("loggos serve --config /dev/zero", 2, "over the limit"),

@@ -166,7 +166,7 @@ class Hosts(unittest.TestCase):
                 other.kill()
 
     def test_a_port_in_use_is_reported_and_left_alone(self):
-        command = ["ip", "netns", "exec", "a", "./loggos", "bench", "null", "--listen", ":7410"]
+        command = ["ip", "netns", "exec", "a", "./loggos", "bench", "null", "--listen", ":7410", "--insecure"]
         with subprocess.Popen(command, stdout=subprocess.PIPE) as other:
             try:
                 other.stdout.readline()

@@ -27,7 +27,10 @@ pub(super) fn run(command: &TopicsCommand) -> Result<(), CliError> {
             let mut settings = change.settings.clone();
             settings.extend(unset.iter().map(|name| (name.clone(), None)));
             if !yes && settings.iter().any(|(name, _)| RETENTION_SETTINGS.contains(&&**name)) {
-                confirm_loss(&change.target, &change.topic, "this setting can delete")?;
+                let topic = &read(&change.target, Some(&change.topic))?[0];
+                if settings.iter().any(|(name, value)| keeps_less(topic, name, value.as_ref())) {
+                    confirm_loss(topic, "this setting can delete")?;
+                }
             }
             as_operator(&change.target, async |operator| {
                 operator.alter(&change.topic, change.partitions, &settings).await
@@ -35,16 +38,30 @@ pub(super) fn run(command: &TopicsCommand) -> Result<(), CliError> {
         }
         TopicsCommand::Delete { topic, target, yes } => {
             if !yes {
-                confirm_loss(target, topic, "this deletes")?;
+                confirm_loss(&read(target, Some(topic))?[0], "this deletes")?;
             }
             as_operator(target, async |operator| operator.delete(topic).await)
         }
     }
 }
 
+/// Whether the topic may keep fewer records with this value. `None` stands for the default.
+fn keeps_less(topic: &TopicReport, name: &str, new: Option<&String>) -> bool {
+    let inherited = topic.inherited_settings.get(name);
+    let (old, new) = (topic.settings.get(name).or(inherited), new.or(inherited));
+    // A negative or absent value is no limit.
+    let limit = |value: Option<&String>| value.map_or(Ok(-1), |text| text.trim().parse::<i64>());
+    match (name, limit(old), limit(new)) {
+        ("retention.ms" | "retention.bytes", Ok(old), Ok(new)) => {
+            new >= 0 && (old < 0 || new < old)
+        }
+        _ => RETENTION_SETTINGS.contains(&name) && old != new,
+    }
+}
+
 /// Requires a confirmation if the topic has records.
-fn confirm_loss(target: &TargetArgs, name: &str, verb: &str) -> Result<(), CliError> {
-    let records @ 1.. = read(target, Some(name))?[0].records else { return Ok(()) };
+fn confirm_loss(topic: &TopicReport, verb: &str) -> Result<(), CliError> {
+    let (name, records @ 1..) = (&topic.name, topic.records) else { return Ok(()) };
     let effect = format!("{verb} the {} of the topic {name:?}", counted(records, "record"));
     confirm::require(&effect, "--yes", false)
 }

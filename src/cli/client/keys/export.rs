@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::io::{self, BufWriter, Write};
 use std::path::Path;
 
-use loggos_client::kv::{KeySpace, KeyValue, LeaseId};
+use loggos_client::kv::{DEFAULT_SPACE, KeySpace, KeyValue, LeaseId};
 use loggos_gateway::RemoteEtcd;
 use loggos_gateway::key_export::{Encoder, Entry, Source};
 
@@ -20,6 +20,12 @@ pub(super) async fn run(
     output: &mut Output,
 ) -> Result<(), CliError> {
     let mut source = Source::open(space).await?;
+    if source.revision.0 <= 1 && source.leases.is_empty() && space.name() != DEFAULT_SPACE {
+        return Err(CliError::failed(format!(
+            "the key space {:?} has never had a key",
+            space.name()
+        )));
+    }
     if let Some(endpoints) = &args.to_etcd {
         let loss = "etcd gives the keys new revisions, so fencing tokens start over";
         confirm::require(loss, "--without-revisions", args.without_revisions)?;

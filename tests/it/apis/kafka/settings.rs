@@ -105,3 +105,16 @@ fn too_few_replicas_refuse_a_batch() {
     assert_eq!(Kafka::connect(&brokers[0]).configure("t", "min.insync.replicas", "2"), 0);
     wait_for("two replicas are enough", || produce_at_leader(&brokers, &one).ok());
 }
+
+#[test]
+fn only_a_lower_retention_needs_a_confirmation() {
+    let (cluster, brokers) = start(1, &[]);
+    Kafka::connect(&brokers[0]).create_topic("t", 1);
+    let log = crate::apis::compaction::open(&cluster, "kafka/t/0");
+    log.append(&["record"]).unwrap();
+    let set = |words| cluster.command(&format!("kafka topics set t {words}"));
+    assert!(set("retention.ms=1d").unwrap_err().contains("--yes"));
+    for words in ["retention.ms=1d --yes", "retention.ms=30d", "--unset retention.ms"] {
+        set(words).unwrap();
+    }
+}
