@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use bytes::Bytes;
-use loggos_base::{ClusterId, GroupId};
+use loggos_base::{ClusterId, GroupId, LogId};
 use loggos_io::tier::{
     CommitNotes, CopiedLog, Lineage, ObjectId, RecordBlock, StoredLog, TierError, TierErrorKind,
     TierView,
@@ -47,6 +47,8 @@ pub struct StoredGroup {
     /// The number of objects newer than the head whose records cannot be added to a log.
     pub unplaced_objects: usize,
     pub commits: StoredCommits,
+    /// The logs that have records which were appended after the head described them.
+    pub overtaken: Vec<LogId>,
 }
 
 impl StoredGroup {
@@ -111,7 +113,10 @@ async fn read_group(
         None => find_record_objects(store.clone(), url, *group, &view).await?,
     };
     let newer = NewerObjects::read(objects, &view, is_forked).await?;
+    let tails = BTreeMap::from_iter(logs.iter().map(|log| (log.log, log.tail)));
     let unplaced_objects = newer.extend(&mut logs, &mut found, allows_gaps, &mut damage);
+    let overtaken = logs.iter().filter(|log| tails.get(&log.log) < Some(&log.tiered_end));
+    let overtaken = overtaken.map(|log| log.log).collect();
     let (mut copies, mut copied) = (Vec::new(), Vec::new());
     if let Some(attachment) = head.copies {
         match read_attachment(objects, attachment, decode_copies).await {
@@ -143,6 +148,7 @@ async fn read_group(
         copies,
         damage,
         unplaced_objects,
+        overtaken,
         commits: StoredCommits::find(objects, cluster, view.version).await?,
     }))
 }

@@ -137,36 +137,30 @@ impl StoredTier {
 
     /// Says why the restored records may include one without an earlier one of another log.
     pub fn skew(&self, contents: &Contents) -> Option<String> {
-        let is_used = |(id, log): &(u32, &StoredLog)| {
-            !is_internal(&log.config.name) && (*id != 0 || log.tail.max(log.tiered_end).0 > 0)
-        };
-        // These have records from objects that are newer than their group's head.
-        let mut overtaken = BTreeMap::<_, Vec<_>>::new();
-        for (id, _) in self.logs().filter(|of| is_used(of) && of.1.tiered_end > of.1.tail) {
-            overtaken.entry(LogId(id).group()).or_default().push(id);
+        let has_other = |id: u32| contents.newest_ms.keys().any(|other| *other != id);
+        let own_logs = || self.logs().filter(|(_, log)| !is_internal(&log.config.name));
+        if let Some((_, log)) =
+            own_logs().find(|(id, log)| log.tiered_end < log.tail && has_other(*id))
+        {
+            return Some(format!(
+                "the newest records of {:?} were not tiered yet",
+                log.config.name
+            ));
         }
-        let mut newest = BTreeMap::<GroupId, u64>::new();
-        for (id, ms) in &contents.newest_ms {
-            let known = newest.entry(LogId(*id).group()).or_default();
-            *known = (*ms).max(*known);
-        }
-        for (id, log) in self.logs().filter(is_used) {
-            let (name, group) = (&log.config.name, LogId(id).group());
-            if log.tiered_end < log.tail && contents.newest_ms.keys().any(|other| *other != id) {
-                return Some(format!("the newest records of {name:?} were not tiered yet"));
-            }
-            // The head shows how far the log had come only as of its own time.
-            let stored = &self.groups[usize::from(group.0)];
-            let head_ms = stored.commits.current.as_ref().map_or(0, |notes| notes.through.1);
-            if overtaken.get(&group).is_some_and(|ids| ids.iter().any(|other| *other != id))
-                || newest.iter().any(|(other, ms)| *other != group && *ms > head_ms)
-            {
-                return Some(format!(
-                    "{name:?} was last described before other logs' newest records"
-                ));
-            }
-        }
-        None
+        // A head shows how far its logs had come only as of its own time.
+        let groups = (0..).map(GroupId).zip(&self.groups);
+        let (group, _) = groups.filter(|(_, stored)| !stored.known_groups.is_empty()).find(
+            |(group, stored)| {
+                let head_ms = stored.commits.current.as_ref().map_or(0, |notes| notes.through.1);
+                let mut newest = contents.newest_ms.iter();
+                newest.any(|(log, ms)| LogId(*log).group() != *group && *ms > head_ms)
+                    || !stored.overtaken.is_empty() && own_logs().count() > 1
+            },
+        )?;
+        Some(format!(
+            "group {} was last described before the newest records were appended",
+            group.0
+        ))
     }
 
     /// The number of objects newer than the manifest heads. Their records are not restored.

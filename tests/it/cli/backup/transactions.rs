@@ -208,6 +208,27 @@ fn tier_whose_group_was_described_too_early_is_restored_only_with_a_flag() {
 }
 
 #[test]
+fn records_without_their_head_do_not_tear_a_transaction() {
+    let mut source = Cluster::start(1);
+    let (logs, tier) = (["a", "b"].map(|name| create(&source.client(), name)), set_tier(&source));
+    Open::with(&logs, "whole").end(true);
+    wait_until_stored(&tier, "b", [0, 1, 1]);
+    source.command("log set b --local-retention-age none").unwrap();
+    source.kill_node(0);
+    let early = files(tier.as_ref());
+    source.start_node(0);
+    Open::with(&["a", "b"].map(|name| open(&source, name)), "torn").end(true);
+    wait_until_stored(&tier, "a", [0, 2, 2]);
+    source.kill_node(0);
+    let later = files(tier.as_ref()).into_keys();
+    let later = later.filter(|path| !path.parent().unwrap().ends_with("group-0000"));
+    later.for_each(|path| std::fs::remove_file(path).unwrap());
+    early.iter().for_each(|(path, bytes)| std::fs::write(path, bytes).unwrap());
+    let said = messages(&command(&Cluster::start(1), &["restore", "--from-tier", &tier]), 3);
+    assert!(said.contains(ALLOW_TORN) && said.contains("--allow-skew"), "{said}");
+}
+
+#[test]
 fn restored_transactions_are_not_taken_for_plain_records() {
     let source = started(1, "2");
     let (set, (_, logs)) = (folder(&source), pair(&source));

@@ -35,9 +35,7 @@ fn find_log(stored: &StoredGroup, log: u32) -> Option<&StoredLog> {
 
 /// The notes that describe all of a group's tiered records.
 fn current_notes(stored: &StoredGroup) -> Option<&CommitNotes> {
-    let is_described =
-        |log: &StoredLog| log.tiered_end <= log.tail || is_internal(&log.config.name);
-    stored.commits.current.as_ref().filter(|_| stored.logs.iter().all(is_described))
+    stored.commits.current.as_ref().filter(|_| stored.overtaken.is_empty())
 }
 
 impl StoredTier {
