@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use loggos_gateway_common::kafka::groups::{Change, Offsets, StoredGroup};
 
+use super::adoption::EVICTED;
 use super::consumers::{Consumers, uses_consumer_protocol};
 use super::expiry::Starts;
 use super::membership::{MEMBERS_MAX, Membership};
@@ -121,18 +122,12 @@ impl Group {
     ) -> Result<(), Code> {
         if self.has_consumers() {
             self.consumers.permit_commit(&mut self.membership, claim, offsets)
-        } else if claim.may_be_outdated && self.awaits_evicted_members() {
+        } else if claim.may_be_outdated && self.membership.header.leader == EVICTED {
             // Once it is told that it is unknown, aiokafka commits its position as a non-member.
             Err(Code::UnknownMemberId)
         } else {
             self.membership.permit_commit(claim, step.now)
         }
-    }
-
-    /// Whether a restore or a recovery has removed the members, and none has joined since.
-    fn awaits_evicted_members(&self) -> bool {
-        let header = &self.membership.header;
-        header.state == State::Empty && !header.leader.is_empty() && !uses_consumer_protocol(header)
     }
 
     /// Like [`Group::permit_commit`], with the answers that a producer expects. Older producers

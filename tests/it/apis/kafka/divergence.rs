@@ -126,7 +126,8 @@ fn a_recovery_ends_the_epoch_and_moves_offsets_back() {
     assert_eq!(member.fetch("t"), Ok((10, String::new())));
 
     // Another coordinator must not move the offset back again.
-    assert_eq!(Consumer::at_coordinator(brokers, "g").0.commit("t", 22, ""), Ok(()));
+    let (mut successor, _) = Consumer::at_coordinator(brokers, "g");
+    assert_eq!(successor.join().and_then(|()| successor.commit("t", 22, "")), Ok(()));
     cluster.kill_node(0);
     cluster.start_node_with(0, &["--kafka", &brokers[0]]);
     assert_eq!(Consumer::at_coordinator(brokers, "g").0.fetch("t"), Ok((22, String::new())));
