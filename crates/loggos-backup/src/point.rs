@@ -91,6 +91,8 @@ pub struct Point {
     /// Whether the logs and keys are a consistent cut. Earlier versions took none.
     #[serde(default)]
     pub(crate) is_cut: bool,
+    /// How many logs the cluster had ever deleted. Only a cut tells.
+    pub(crate) deleted_logs: Option<u64>,
 }
 
 /// Cluster state that the point does not include.

@@ -95,6 +95,7 @@ pub fn take_point(
         access_tokens: Vec::new(),
         left_out: None,
         is_cut: false,
+        deleted_logs: None,
     };
     let mut tier_copy = TierCopy::new(number, &last.map(Point::stable_logs).unwrap_or_default());
     if let Some(on_copied) =
@@ -163,6 +164,7 @@ pub fn take_point(
     (point.logs, point.tiered) = (logs, tier_copy.objects);
     (point.key_spaces, point.is_cut) = (spaces, is_cut);
     point.compacted.finish(&numbers);
+    point.deleted_logs = copier.cut().map(|cut| cut.deleted_logs);
     point.transactions.are_used = copier.has_transactions();
     if let Some(cut) = copier.cut().filter(|_| copier.has_transactions()) {
         point.transactions.commits = Some(Commits::save(store, number, cut)?);

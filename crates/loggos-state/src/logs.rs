@@ -189,6 +189,11 @@ impl Logs {
         self.settings.insert(log, settings);
     }
 
+    /// How many logs have ever been deleted. Numbers start at 0, and are never reused.
+    pub fn deleted_count(&self) -> u64 {
+        u64::from(self.last.0) + 1 - self.count() as u64
+    }
+
     /// Whether a restore has begun to write to the group, and has not finished.
     #[inline]
     pub fn is_being_restored(&self) -> bool {

@@ -23,11 +23,6 @@ pub(super) fn identify(written: &Written) -> (u16, u64, u64) {
     (written.home, written.number, written.began_ms)
 }
 
-/// The transactions of which some group had learnt the commit by `until_ms`.
-fn ended_by(commits: &[(Written, bool)], until_ms: u64) -> BTreeSet<(u16, u64, u64)> {
-    commits.iter().filter(|(of, _)| of.ended_ms <= until_ms).map(|(of, _)| identify(of)).collect()
-}
-
 #[derive(Debug, Default)]
 pub(super) struct Outcomes {
     /// The records that become gaps: the end of each range, by its log and first position.
@@ -36,8 +31,6 @@ pub(super) struct Outcomes {
     included_ends: BTreeMap<u32, u64>,
     /// A point that lacks commits which matter.
     pub uninformed_point: Option<usize>,
-    /// Whether a transaction had committed in time to a log that no point has.
-    pub has_unsaved_log: bool,
 }
 
 impl Outcomes {
@@ -82,12 +75,8 @@ impl Outcomes {
             };
             forgotten_ms.is_some_and(|ms| needed_from_ms < ms + CLOCK_SKEW_MS_MAX)
         };
-        let in_time = ended_by(&commits, until_ms);
         Ok(Outcomes {
             uninformed_point: later.iter().rfind(lacks_commits).map(|of| of.number),
-            has_unsaved_log: commits
-                .iter()
-                .any(|(of, _)| !firsts.contains_key(&of.log) && in_time.contains(&identify(of))),
             ..outcomes
         })
     }
@@ -96,7 +85,8 @@ impl Outcomes {
     /// from which all commits must be known: a withheld transaction may have ended in another group
     /// at any time since it began.
     fn select(in_base: &[Written], later: &[(Written, bool)], until_ms: u64) -> (Outcomes, u64) {
-        let mut included = ended_by(later, until_ms);
+        let in_time = later.iter().filter(|(written, _)| written.ended_ms <= until_ms);
+        let mut included = BTreeSet::from_iter(in_time.map(|(written, _)| identify(written)));
         for (written, _) in later.iter().filter(|(_, is_lacking)| *is_lacking) {
             included.remove(&identify(written));
         }

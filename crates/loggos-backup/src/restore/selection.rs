@@ -246,9 +246,13 @@ impl<'a> Selection<'a> {
         self.incomplete.iter().copied().collect()
     }
 
-    /// Whether transactions are left out because they wrote to a log that no point has.
+    /// Whether a log was created and deleted between the points around the target time.
     pub fn lacks_a_log(&self) -> bool {
-        self.outcomes.has_unsaved_log
+        let (last, from) = (self.last_point(), self.base.map_or(0, |base| base.number - 1));
+        let saved = BTreeSet::from_iter(self.points[from..].iter().flat_map(Point::log_ids));
+        let deleted_after_saving = (saved.len() - last.log_ids().len()) as u64;
+        let counts = self.base.map_or(Some(0), |base| base.deleted_logs).zip(last.deleted_logs);
+        counts.is_some_and(|(before, after)| after > before + deleted_after_saving)
     }
 
     /// Whether the set ends before the target time.

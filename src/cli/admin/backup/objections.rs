@@ -60,8 +60,8 @@ pub(super) fn of_selection(selection: &Selection<'_>, args: &RestoreArgs) -> Vec
         found.push(Objection::gaps(effect, args));
     }
     if selection.lacks_a_log() {
-        let effect = "a log was created and deleted between two points, so neither has it. The \
-                      transactions that wrote to it are left out";
+        let effect = "a log was created and deleted between two points, so neither has it. It is \
+                      left out, together with any transactions that wrote to it";
         found.push(Objection::gaps(effect.to_owned(), args));
     }
     if selection.is_too_late() {

@@ -116,9 +116,14 @@ fn restore_to_a_time_refuses_what_no_point_has() {
     source.command(&format!("log delete {} --yes", names[1])).unwrap();
     backup(&source, &set);
     a_moment();
+    create(&source.client(), "brief").append(&["plain"]).unwrap();
+    let plain = a_moment();
+    source.command("log delete brief --yes").unwrap();
+    backup(&source, &set);
+    a_moment();
 
-    let target = Cluster::start(1);
-    for (until, why) in [(&until, "created and deleted"), (&a_moment(), "the set ends")] {
+    let (target, brief) = (Cluster::start(1), "created and deleted");
+    for (until, why) in [(&until, brief), (&plain, brief), (&a_moment(), "the set ends")] {
         let said = messages(&command(&target, &["restore", "--from", &set, "--until", until]), 3);
         assert!(said.contains(why), "{said}");
     }

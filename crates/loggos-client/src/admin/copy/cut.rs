@@ -32,6 +32,8 @@ pub struct Cut {
     pub committed: Vec<Written>,
     /// If the nodes have forgotten some of those, the time by which all such had committed.
     pub forgotten_ms: Option<u64>,
+    /// How many logs the cluster has ever deleted.
+    pub deleted_logs: u64,
 }
 
 /// Takes a cut. `previous` has each group's slot in the previous point.
@@ -112,6 +114,7 @@ async fn read_pages(client: Client, cut: u64) -> Result<Option<CutPage>, ClientE
         all.undelivered.extend(page.undelivered);
         (all.slot, all.forgotten_ms) = (page.slot, page.forgotten_ms);
         (all.has_transactions, all.is_last) = (page.has_transactions, page.is_last);
+        all.deleted_logs = page.deleted_logs;
         number += 1;
     }
     Ok(Some(all))
@@ -142,6 +145,7 @@ fn combine(
             }
         }
         cut.slots.insert(group.0, snapshot.slot);
+        cut.deleted_logs += snapshot.deleted_logs;
         cut.committed.extend(snapshot.committed);
         cut.forgotten_ms = cut.forgotten_ms.max(snapshot.forgotten_ms);
         listings.insert(group, listing);

@@ -136,6 +136,7 @@ impl Server {
         let listing = CutPage {
             slot,
             has_transactions: machine.coordinator().is_some(),
+            deleted_logs: machine.logs().deleted_count(),
             forgotten_ms,
             logs,
             undecided: undecided.map(for_client).collect(),
