@@ -21,7 +21,8 @@ pub(super) const BUFFER_GROUP: u16 = 0;
 /// The kernel's limit for the entries of a buffer ring.
 pub(super) const BUFFERS_MAX: u16 = 1 << 15;
 
-const PAGE_SIZE: usize = 4096;
+/// The kernel needs the ring at the start of a page, and some Arm hosts have pages of this size.
+const PAGE_BYTES_MAX: usize = 64 << 10;
 
 /// Debug builds fill returned buffers with this byte, to expose any use after return.
 #[cfg(debug_assertions)]
@@ -41,12 +42,12 @@ pub(super) struct RecvPool {
 
 fn entries_layout(count: u16) -> Layout {
     let bytes = usize::from(count) * size_of::<BufRingEntry>();
-    Layout::from_size_align(bytes, PAGE_SIZE).expect("the ring's layout is valid")
+    Layout::from_size_align(bytes, PAGE_BYTES_MAX).expect("the ring's layout is valid")
 }
 
 fn buffers_layout(count: u16, buffer_size: usize) -> Layout {
     let bytes = usize::from(count) * buffer_size;
-    Layout::from_size_align(bytes, PAGE_SIZE).expect("the buffers' layout is valid")
+    Layout::from_size_align(bytes, PAGE_BYTES_MAX).expect("the buffers' layout is valid")
 }
 
 fn allocate(layout: Layout) -> NonNull<u8> {
