@@ -13,6 +13,7 @@ use loggos_client::{
 use loggos_loadgen::workload::ReadLevel;
 use serde::Serialize;
 use serde_json::json;
+use tokio::time::timeout;
 
 use super::printed::{PrintedHeader, PrintedValue, printed_headers};
 use super::targets::{connect, connect_pinned, missing_log, select_log_at};
@@ -26,6 +27,8 @@ const FOLLOW_WAIT: Duration = Duration::from_secs(1);
 /// A backlog of at least this many batches is streamed, with this many bytes in flight.
 const STREAMED_BATCHES_MIN: u64 = 8;
 const STREAM_WINDOW_BYTES: u32 = 3 * MIB as u32;
+/// After this long without a batch, ordinary reads take over, because they heed `--timeout`.
+const STREAM_PAUSE_MAX: Duration = Duration::from_secs(1);
 
 /// Runs `loggos read`. With `--follow`, it exits quietly soon after standard output is closed, even
 /// if the log is idle.
@@ -156,7 +159,9 @@ impl Scan {
     ) -> Option<()> {
         let mut subscriber = client.follow(self.next).with_window(STREAM_WINDOW_BYTES);
         while self.next < end {
-            let batch = subscriber.fetch().await.ok()?;
+            // A subscriber waits for ever behind an open transaction.
+            let Ok(batch) = timeout(STREAM_PAUSE_MAX, subscriber.fetch()).await else { break };
+            let batch = batch.ok()?;
             self.check.check(&batch).ok()?;
             self.next = batch.next();
             batches.send(batch).ok()?;

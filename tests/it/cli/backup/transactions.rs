@@ -103,6 +103,16 @@ fn a_moment() -> String {
 }
 
 #[test]
+fn long_read_ends_at_an_open_transaction() {
+    let cluster = Cluster::start(1);
+    let log = create(&cluster.client(), "a");
+    (0..24).for_each(|_| _ = log.append(&vec!["x".repeat(64 << 10); 8]).unwrap());
+    let _open = Open::with(&[log], "undecided");
+    let output = command(&cluster, &["read", "a", "--timeout", "2"]);
+    assert_eq!((output.status.code(), output.stdout.len()), (Some(3), 24 * 8 * ((64 << 10) + 1)));
+}
+
+#[test]
 fn restore_to_a_time_refuses_what_no_point_has() {
     let source = started(1, "2");
     let set = folder(&source);
