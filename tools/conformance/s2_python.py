@@ -21,7 +21,8 @@ async def check(stream):
     await refused(SeqNumMismatchError, stream.append(AppendInput([first], match_seq_num=0)))
     [read] = (await stream.read(start=SeqNum(0))).records
     assert (read.body, read.headers, read.timestamp) == (first.body, first.headers, 7)
-    await refused(ReadUnwrittenError, stream.read(start=SeqNum(1)))
+    assert not (await stream.read(start=SeqNum(1))).records
+    await refused(ReadUnwrittenError, stream.read(start=SeqNum(2)))
 
     async def follow():
         session = stream.read_session(start=SeqNum(1), limit=ReadLimit(count=200), wait=60)

@@ -22,7 +22,8 @@ for (const transport of ["fetch", "s2s"]) {
   assert.equal((await append(first, { matchSeqNum: 0 })).end.seqNum, 1);
   await assert.rejects(append(first, { matchSeqNum: 0 }), sdk.SeqNumMismatchError);
   assert.deepEqual([...(await stream.read(from(0), { as: "bytes" })).records[0].body], [0, 255]);
-  await assert.rejects(stream.read(from(1)), sdk.RangeNotSatisfiableError);
+  assert.equal((await stream.read(from(1))).records.length, 0);
+  await assert.rejects(stream.read(from(2)), sdk.RangeNotSatisfiableError);
 
   const bodies = Array.from({ length: 200 }, (_, n) => `é ${n}\n`);
   const stop = { limits: { count: bodies.length }, waitSecs: 60 };

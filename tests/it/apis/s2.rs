@@ -132,6 +132,18 @@ fn appends_and_reads_are_linearizable_over_gateways_and_failovers() {
 }
 
 #[test]
+fn a_read_at_the_tail_is_empty_and_one_beyond_it_is_refused() {
+    let (_cluster, http) = start();
+    ask(&http[0], APPEND, json!({"records": [{"body": "x"}]})).ok();
+    let read = |query| ask(&http[0], &format!("GET /v1/streams/s/records?{query}"), Value::Null);
+    for query in ["seq_num=1", "tail_offset=0&wait=0", "seq_num=9&clamp=true"] {
+        let batch = read(query).ok();
+        assert_eq!((&batch["records"], &batch["tail"]["seq_num"]), (&json!([]), &json!(1)));
+    }
+    assert_eq!(read("seq_num=2").status, 416);
+}
+
+#[test]
 fn what_one_gateway_has_answered_holds_at_the_others() {
     let (mut cluster, http) = start();
     let append = |at: usize, token: &str| {

@@ -86,10 +86,7 @@ impl Reader {
             ReadFrom::Timestamp(timestamp) if timestamp > tail.timestamp => u64::MAX,
             ReadFrom::Timestamp(timestamp) => find_timestamp(&log, timestamp).await?,
         };
-        let may_wait = (wanted == tail.seq_num || start.clamp) && end.may_follow();
-        // A session that is resumed may have had all of its records.
-        let has_ended = wanted == tail.seq_num && delivered.count > 0;
-        if wanted >= tail.seq_num && !may_wait && !has_ended {
+        if wanted > tail.seq_num && !start.clamp {
             return Err(S2Error::Unwritten(tail));
         }
         let next = wanted.max(log.status.first).min(tail.seq_num);
@@ -172,7 +169,10 @@ impl Reader {
                 }
             }
         }
-        Ok(None)
+        // A read that finds nothing and cannot wait still reports the tail.
+        let is_empty = self.is_at_tail && !self.end.may_follow() && self.delivered.count == 0;
+        let reports_tail = is_empty && !std::mem::replace(&mut self.is_done, true);
+        Ok(reports_tail.then_some(ReadSessionOutput::Heartbeat(self.tail)))
     }
 
     /// Decodes the records within the read's limits. They fit one S2 batch, because a record's
