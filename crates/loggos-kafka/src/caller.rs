@@ -25,6 +25,8 @@ pub(crate) struct Caller {
     /// Lets all lookups of the current request share one read of the topic catalog.
     pub(crate) refresh: SharedRefresh,
     pub(crate) last_join: LastJoin,
+    /// Whether a group has not known a member on this connection.
+    pub(crate) was_unknown: AtomicBool,
     /// The last producer whose commit has found no open transaction.
     pub(crate) early_committer: Mutex<Option<Transactor>>,
     pub(crate) announced_offsets: AnnouncedOffsets,

@@ -96,7 +96,7 @@ impl Call for ConsumerGroupHeartbeat {
         })?;
         Ok(Self {
             group,
-            claim: Claim { generation, identity, ..Claim::default() },
+            claim: Claim { generation, identity },
             changes: Changes { names, pattern, rack, ..Changes::default() },
             rebalance_timeout,
             assignor,

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use loggos_client::{Action, Permission};
 
@@ -24,8 +25,7 @@ pub(super) fn read_identity(input: &mut Reader, instance_since: i16) -> Decoded<
 }
 
 pub(super) fn read_claim(input: &mut Reader, instance_since: i16) -> Decoded<Claim> {
-    let (generation, identity) = (input.i32()?, read_identity(input, instance_since)?);
-    Ok(Claim { generation, identity, ..Claim::default() })
+    Ok(Claim { generation: input.i32()?, identity: read_identity(input, instance_since)? })
 }
 
 pub(super) fn read_group_names(input: &mut Reader) -> Decoded<Vec<String>> {
@@ -49,6 +49,12 @@ pub(super) fn merge(topics: Vec<(String, Vec<i32>)>) -> Partitions {
 
 pub(super) fn code_of<T>(result: &Result<T, Code>) -> Code {
     *result.as_ref().err().unwrap_or(&Code::None)
+}
+
+/// Like [`code_of`], for a member's request. Notes if its group does not know the member.
+pub(super) fn code_for_member<T>(caller: &Caller, result: &Result<T, Code>) -> Code {
+    caller.was_unknown.fetch_or(code_of(result) == Code::UnknownMemberId, Ordering::Relaxed);
+    code_of(result)
 }
 
 /// Returns the shard that stores a consumer group, or an error if the caller may not use the group.

@@ -1,7 +1,7 @@
 //! Heartbeat: keeps a consumer group member's session alive, and notifies it of a rebalance.
 
 use super::call::Call;
-use super::group_requests::{code_of, read_claim, shard};
+use super::group_requests::{code_for_member, read_claim, shard};
 use crate::caller::Caller;
 use crate::groups::Claim;
 use crate::wire::{Decoded, Reader, Writer};
@@ -20,6 +20,6 @@ impl Call for Heartbeat {
         let Heartbeat { group, claim } = self;
         let result = async { shard(caller, &group)?.heartbeat(&group, claim).await }.await;
         out.since(1, Writer::throttle_time);
-        out.i16(code_of(&result));
+        out.i16(code_for_member(caller, &result));
     }
 }

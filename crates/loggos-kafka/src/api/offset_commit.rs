@@ -1,7 +1,9 @@
 //! OffsetCommit: stores a consumer group's offsets, and replies once they are durable.
 
+use std::sync::atomic::Ordering;
+
 use super::call::Call;
-use super::group_requests::{TopicAccess, code_of, read_claim, refresh_topics, shard};
+use super::group_requests::{TopicAccess, code_for_member, read_claim, refresh_topics, shard};
 use crate::caller::Caller;
 use crate::error::Code;
 use crate::groups::{Claim, METADATA_BYTES_MAX, Offset, OffsetsByTopic};
@@ -80,8 +82,12 @@ impl OffsetCommit {
     async fn commit(&mut self, caller: &Caller) -> Result<(), Code> {
         let shard = shard(caller, &self.group)?;
         let offsets = self.topics.accept(caller).await?;
-        let may_be_outdated = self.claim.generation < 0 && may_be_outdated(caller, &offsets);
-        shard.commit(&self.group, Claim { may_be_outdated, ..self.claim.clone() }, offsets).await
+        // Once it is told that it is unknown, aiokafka commits its position as a non-member.
+        let was_member = self.claim.generation < 0 && caller.was_unknown.load(Ordering::Relaxed);
+        if was_member && may_be_outdated(caller, &offsets) {
+            return Err(Code::UnknownMemberId);
+        }
+        shard.commit(&self.group, self.claim.clone(), offsets).await
     }
 }
 
@@ -115,7 +121,7 @@ impl Call for OffsetCommit {
     }
 
     async fn serve(mut self, caller: &Caller, out: &mut Writer) {
-        let code = code_of(&self.commit(caller).await);
+        let code = code_for_member(caller, &self.commit(caller).await);
         out.since(3, Writer::throttle_time);
         self.topics.write(code, out);
     }

@@ -1,7 +1,7 @@
 //! SyncGroup: distributes the assignment that a consumer group's leader has computed.
 
 use super::call::Call;
-use super::group_requests::{code_of, read_claim, shard};
+use super::group_requests::{code_for_member, read_claim, shard};
 use crate::caller::Caller;
 use crate::groups::Synchronize;
 use crate::wire::{Decoded, Reader, Writer};
@@ -25,7 +25,7 @@ impl Call for SyncGroup {
         let SyncGroup { group, request } = self;
         let result = async { shard(caller, &group)?.synchronize(&group, request).await }.await;
         out.since(1, Writer::throttle_time);
-        out.i16(code_of(&result));
+        out.i16(code_for_member(caller, &result));
         let (header, assignment) = result.ok().unzip();
         out.since(5, |out| {
             out.nullable_string(header.as_ref().map(|header| header.protocol_type.as_str()));

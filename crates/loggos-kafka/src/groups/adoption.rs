@@ -15,9 +15,6 @@ use super::consumers::uses_consumer_protocol;
 use super::messages::State;
 use crate::topics::{Topic, note_arrivals};
 
-/// Stands for the leader of a classic group until its first member joins in this cluster.
-pub(super) const EVICTED: &str = "(evicted)";
-
 /// The records that make a shard's state valid in this cluster. The cluster's id comes last, so the
 /// next coordinator repeats the work if they are written only in part.
 pub(super) async fn adoption(client: &Client, stored: &Stored) -> Result<Vec<Record>, ClientError> {
@@ -69,12 +66,12 @@ pub(super) fn rewound(stored: &Stored, topics: &[Arc<Topic>], cluster: u128) -> 
 fn eviction(group: &StoredGroup) -> Vec<Change> {
     let mut changes = Vec::from_iter(group.members.keys().cloned().map(Change::MemberRemoved));
     let mut header = group.header.clone();
-    // Even an empty group may have had members since the backup.
-    if !uses_consumer_protocol(&header) && !header.protocol_type.is_empty() {
-        (header.leader, header.protocol) = (EVICTED.to_owned(), String::new());
-    }
-    header.state = State::Empty;
-    if header != group.header {
+    if header.state != State::Empty {
+        if !uses_consumer_protocol(&header) {
+            header.leader.clear();
+            header.protocol.clear();
+        }
+        header.state = State::Empty;
         changes.push(Change::Header(header));
     }
     changes

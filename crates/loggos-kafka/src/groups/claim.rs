@@ -10,6 +10,4 @@ pub struct Claim {
     pub generation: i32,
     /// The sender's member id and instance id. Empty for a non-member.
     pub identity: Identity,
-    /// Whether a commit may come from before a restore or a recovery, and skip records if so.
-    pub may_be_outdated: bool,
 }

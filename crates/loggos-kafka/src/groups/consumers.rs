@@ -358,7 +358,7 @@ impl Consumers {
     fn depart(
         &mut self,
         group: &mut Membership,
-        Claim { generation: epoch, identity, .. }: &Claim,
+        Claim { generation: epoch, identity }: &Claim,
         step: &mut Step,
     ) -> Result<Instructions, Code> {
         let member = group.members.verify(identity)?;

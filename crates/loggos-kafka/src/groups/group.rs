@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use loggos_gateway_common::kafka::groups::{Change, Offsets, StoredGroup};
 
-use super::adoption::EVICTED;
 use super::consumers::{Consumers, uses_consumer_protocol};
 use super::expiry::Starts;
 use super::membership::{MEMBERS_MAX, Membership};
@@ -122,9 +121,6 @@ impl Group {
     ) -> Result<(), Code> {
         if self.has_consumers() {
             self.consumers.permit_commit(&mut self.membership, claim, offsets)
-        } else if claim.may_be_outdated && self.membership.header.leader == EVICTED {
-            // Once it is told that it is unknown, aiokafka commits its position as a non-member.
-            Err(Code::UnknownMemberId)
         } else {
             self.membership.permit_commit(claim, step.now)
         }

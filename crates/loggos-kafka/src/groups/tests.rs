@@ -120,7 +120,6 @@ impl Fixture {
                 Claim {
                     generation: header.generation,
                     identity: Identity { member, ..newcomer(instance) },
-                    ..Claim::default()
                 }
             }
             other => panic!("{other:?}"),

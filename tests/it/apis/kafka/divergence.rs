@@ -98,8 +98,11 @@ fn a_restore_ends_the_epoch_and_the_memberships_of_its_backup() {
     member.kafka = Consumer::at_coordinator(&brokers, "g").0.kafka;
     assert_eq!(member.commit("t", 20, ""), Err(Code::UnknownMemberId.into()));
     let (mut outsider, _) = Consumer::at_coordinator(&brokers, "g");
-    assert_eq!(outsider.commit("t", 20, ""), Err(Code::UnknownMemberId.into()), "as aiokafka does");
-    assert_eq!(outsider.commit("t", 3, ""), Ok(()), "it is empty");
+    assert_eq!(outsider.commit("t", 20, ""), Ok(()), "it is empty");
+    // Like aiokafka, the member now commits without a generation.
+    outsider.kafka = member.kafka;
+    assert_eq!(outsider.commit("t", 21, ""), Err(Code::UnknownMemberId.into()));
+    assert_eq!(outsider.commit("t", 3, ""), Ok(()));
 }
 
 #[test]
@@ -126,8 +129,7 @@ fn a_recovery_ends_the_epoch_and_moves_offsets_back() {
     assert_eq!(member.fetch("t"), Ok((10, String::new())));
 
     // Another coordinator must not move the offset back again.
-    let (mut successor, _) = Consumer::at_coordinator(brokers, "g");
-    assert_eq!(successor.join().and_then(|()| successor.commit("t", 22, "")), Ok(()));
+    assert_eq!(Consumer::at_coordinator(brokers, "g").0.commit("t", 22, ""), Ok(()));
     cluster.kill_node(0);
     cluster.start_node_with(0, &["--kafka", &brokers[0]]);
     assert_eq!(Consumer::at_coordinator(brokers, "g").0.fetch("t"), Ok((22, String::new())));

@@ -44,7 +44,7 @@ struct Client {
 impl Client {
     fn new(member: &str, instance: Option<&str>) -> Client {
         let identity = Identity { member: member.into(), ..newcomer(instance) };
-        let claim = Claim { generation: JOINING, identity, ..Claim::default() };
+        let claim = Claim { generation: JOINING, identity };
         Client { claim, owned: Vec::new(), partitions: 4, sends_timeouts: true }
     }
 

@@ -40,11 +40,8 @@ pub(super) struct Consumer {
 impl Consumer {
     pub(super) fn new(world: GroupWorld, mut rng: Rng, is_mortal: bool) -> Consumer {
         let instance = (rng.below(2) == 0).then(|| format!("{:x}", rng.next_u64()));
-        let claim = Claim {
-            generation: -1,
-            identity: Identity { member: String::new(), instance },
-            ..Claim::default()
-        };
+        let claim =
+            Claim { generation: -1, identity: Identity { member: String::new(), instance } };
         Consumer { world, rng, is_mortal, coordinator: None, claim, positions: Vec::new() }
     }
 
