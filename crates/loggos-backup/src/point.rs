@@ -57,8 +57,8 @@ pub struct Point {
     pub cluster_id: String,
     /// The start time by the backup host's clock. The point has every record that arrived earlier.
     pub began_ms: u64,
-    /// The end time, which never decreases from one point to the next. The point reflects no later
-    /// append, trim or deletion.
+    /// The time of the cut, or else of the end of the copy. It never decreases from one point to
+    /// the next. The point reflects no later append, trim or deletion.
     pub ended_ms: u64,
     /// The status of every log at the time of the backup.
     pub logs: Vec<LogStatus>,

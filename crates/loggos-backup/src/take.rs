@@ -165,6 +165,7 @@ pub fn take_point(
     (point.key_spaces, point.is_cut) = (spaces, is_cut);
     point.compacted.finish(&numbers);
     point.deleted_logs = copier.cut().map(|cut| cut.deleted_logs);
+    let cut_ms = copier.cut().map(|cut| cut.taken_ms).filter(|_| is_cut);
     point.transactions.are_used = copier.has_transactions();
     if let Some(cut) = copier.cut().filter(|_| copier.has_transactions()) {
         point.transactions.commits = Some(Commits::save(store, number, cut)?);
@@ -211,7 +212,7 @@ pub fn take_point(
     if tokens::feature_level(&point.access_tokens) >= loggos_protocol::Rule::FEATURE_LEVEL {
         point.format = FORMAT_WITH_TRANSACTIONS_OR_RULES;
     }
-    point.ended_ms = point.ended_ms.max(now_ms());
+    point.ended_ms = point.ended_ms.max(cut_ms.unwrap_or_else(now_ms));
     point.write(store)?;
     Ok(point)
 }

@@ -67,7 +67,7 @@ pub enum CutReply {
     Page(CutPage),
 }
 
-/// Consecutive records of one transaction in one log.
+/// Consecutive records of one transaction in one log. An empty range dates the home's decision.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Written {
     /// The transaction's home, number and start time, which together identify it.

@@ -1,7 +1,7 @@
 //! Decides which transactions a restore to a time includes.
 //!
-//! A transaction counts as committed from the time at which the first of its groups learnt of the
-//! commit. Each point lists the records of the commits since the previous one.
+//! A transaction counts as committed from the time at which its home decided that. Each point lists
+//! the decisions and the records of the commits since the previous one.
 //!
 //! Guarantee: each listed transaction is restored in all of its logs or in none. If a transaction
 //! that is not fully listed may have been open at the target time, the result says so.
@@ -62,8 +62,9 @@ impl Outcomes {
         }
         for point in later {
             let is_left_out = |of: Written| {
-                firsts.get(&of.log).is_none_or(|first| of.first < *first)
-                    || short.get(&of.log).is_some_and(|from| *from <= point.number)
+                let is_lacking = firsts.get(&of.log).is_none_or(|first| of.first < *first)
+                    || short.get(&of.log).is_some_and(|from| *from <= point.number);
+                is_lacking && !of.positions().is_empty()
             };
             commits.extend(read(point)?.into_iter().map(|of| (of, is_left_out(of))));
         }
@@ -93,7 +94,7 @@ impl Outcomes {
         // The base has these whole, even if a group has only learnt of the commit afterwards.
         included.extend(in_base.iter().map(identify));
         let (mut outcomes, mut needed_from_ms) = (Outcomes::default(), until_ms);
-        for (written, _) in later {
+        for (written, _) in later.iter().filter(|(of, _)| !of.positions().is_empty()) {
             if included.contains(&identify(written)) {
                 let end = outcomes.included_ends.entry(written.log).or_default();
                 *end = written.end.max(*end);

@@ -123,8 +123,8 @@ impl<'a> Selection<'a> {
             None => Outcomes::default(),
         };
         let last = points[points.len() - 1].log_ids();
-        let deleted =
-            base.iter().flat_map(|point| &point.logs).filter(|log| !last.contains(&log.log));
+        let saved = points[passed.saturating_sub(1)..].iter().flat_map(|point| &point.logs);
+        let deleted = saved.filter(|log| !last.contains(&log.log));
         incomplete.extend(deleted.map(|log| log.name.as_str()).filter(|name| !is_internal(name)));
         let saved = base.iter().flat_map(|point| &point.key_spaces);
         let mut key_spaces: BTreeMap<_, _> =
@@ -257,7 +257,8 @@ impl<'a> Selection<'a> {
 
     /// Whether the set ends before the target time.
     pub fn is_too_late(&self) -> bool {
-        self.until_ms.is_some_and(|until_ms| self.newest.ended_ms < until_ms)
+        let Point { is_cut, began_ms, ended_ms, .. } = *self.newest;
+        self.until_ms.is_some_and(|until_ms| until_ms > if is_cut { ended_ms } else { began_ms })
     }
 
     /// The point to be restored, if it may have a write without an earlier one.

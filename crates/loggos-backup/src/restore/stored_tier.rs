@@ -154,7 +154,8 @@ impl StoredTier {
                 let head_ms = stored.commits.current.as_ref().map_or(0, |notes| notes.through.1);
                 let mut newest = contents.newest_ms.iter();
                 newest.any(|(log, ms)| LogId(*log).group() != *group && *ms > head_ms)
-                    || !stored.overtaken.is_empty() && own_logs().count() > 1
+                    || !stored.overtaken.is_empty()
+                        && (own_logs().count() > 1 || stored.unplaced_objects > 0)
             },
         )?;
         Some(format!(

@@ -1,6 +1,7 @@
 //! Connects a group's two roles in [`crate::transactions`] to each other, and to the outboxes.
 
 use loggos_base::GroupId;
+use loggos_protocol::cut::Written;
 use loggos_protocol::mail::Message;
 use loggos_protocol::transaction::{Standing, TransactionChange, TransactionMessage};
 
@@ -35,7 +36,22 @@ impl Mail {
             return CommandOutcome::Mail(MailOutcome::Full(full));
         }
         let mut context = at.context(self.postmark.group);
-        let result = self.coordinator_mut(at).apply(change, &mut context);
+        let coordinator = self.coordinator_mut(at);
+        let began_ms = match &change {
+            TransactionChange::End(id, ..) => coordinator.began_ms(id),
+            _ => None,
+        };
+        let result = coordinator.apply(change, &mut context);
+        // The commit is acknowledged now, but other groups may learn of it much later.
+        let home = context.group;
+        if let Some((_, TransactionMessage::End(_, number, true))) =
+            context.messages.iter().find(|(to, _)| *to != home)
+            && let Some(began_ms) = began_ms
+        {
+            let (home, number, ended_ms) = (home.0, *number, at.now_ms);
+            let decision = Written { home, number, began_ms, ended_ms, log: 0, first: 0, end: 0 };
+            at.logs.participant.note_decision(at.slot, decision);
+        }
         self.route(context.messages, at);
         match result {
             Ok(Standing { transactor, number }) => {

@@ -253,6 +253,11 @@ impl Coordinator {
         Ok(())
     }
 
+    /// When the last transaction of this id began.
+    pub(crate) fn began_ms(&self, id: &str) -> Option<u64> {
+        self.rows.get(id).map(|row| row.began_ms)
+    }
+
     /// Changes a row. If that decides its transaction, tells the participants.
     fn update(
         &mut self,

@@ -255,6 +255,11 @@ impl Participant {
         }
     }
 
+    /// Adds a commit that this group has decided to the journal.
+    pub(crate) fn note_decision(&mut self, slot: Slot, decision: Written) {
+        self.indexes.0.journal.push(slot, decision);
+    }
+
     pub(crate) fn end(&mut self, home: GroupId, (producer, number): (u64, u64), commits: bool) {
         let open = self.open.get(&producer);
         if open.is_some_and(|open| (open.home, open.transaction.number) == (home, number)) {

@@ -49,12 +49,6 @@ pub(super) fn restore(url: &str, args: &RestoreArgs) -> Result<(), CliError> {
     for why in &damage {
         note!("warning: {why}");
     }
-    if let count @ 1.. = tier.unplaced_objects() {
-        note!(
-            "warning: records in {count} newer objects are left out. They follow a gap (add \
-             --allow-gaps), are unreadable, or belong to an unknown log or another cluster"
-        );
-    }
     if (!gaps.is_empty() || !damage.is_empty()) && !args.allow_gaps {
         let text = "the warnings above need a decision: bring back any objects that are missing or \
                     damaged, or add --allow-gaps to restore the tier as it is";
@@ -107,6 +101,13 @@ pub(super) fn restore(url: &str, args: &RestoreArgs) -> Result<(), CliError> {
 
 fn objections_to(tier: &StoredTier, args: &RestoreArgs) -> Vec<Objection> {
     let mut found = Vec::new();
+    if let count @ 1.. = tier.unplaced_objects() {
+        let effect = format!(
+            "records in {count} newer objects are left out. They follow a gap, are unreadable, or \
+             belong to an unknown log or another cluster"
+        );
+        found.push(Objection::gaps(effect, args));
+    }
     let logs = tier.logs().map(|(_, log)| log);
     let tables = logs.filter(|log| log.compaction.is_some() && log.tiered_end < log.tail);
     if let names @ [_, ..] = &Vec::from_iter(tables.map(|log| log.config.name.as_str()))[..] {

@@ -23,8 +23,12 @@ pub(super) fn wait_until_stored(tier: &str, name: &str, [first, tail, last_known
     let expected =
         json!({"name": name, "first": first, "tail": tail, "last_known_tail": last_known_tail});
     wait_for(&format!("the tier has {expected}"), || {
-        let report = run(&["restore", "--from-tier", tier, "--check", "--json"]).stdout;
-        serde_json::from_slice::<Value>(&report).ok()?["logs"]
+        let output = run(&["restore", "--from-tier", tier, "--check", "--json"]);
+        // An upload's records are visible before its head.
+        if String::from_utf8_lossy(&output.stderr).contains("was last described before") {
+            return None;
+        }
+        serde_json::from_slice::<Value>(&output.stdout).ok()?["logs"]
             .as_array()?
             .contains(&expected)
             .then_some(())

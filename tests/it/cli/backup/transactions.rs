@@ -142,6 +142,39 @@ fn restore_to_a_time_refuses_what_no_point_has() {
 }
 
 #[test]
+fn commit_counts_from_its_acknowledgement() {
+    let source = started(1, "2");
+    let (set, (names, logs)) = (folder(&source), pair(&source));
+    backup(&source, &set);
+    // The home has none of the records, so only the other group would date them.
+    let mut open = Open::with(&logs[1..], "unused");
+    (open.home, open.id) = (logs[0].clone(), "test/elsewhere".to_owned());
+    let claim = Claim { nonce: 1, timeout_ms: 3_600_000, expected: None };
+    open.user = change(&open.home, TransactionChange::Claim(open.id.clone(), claim));
+    let groups = [logs[1].log().group()].into_iter().collect();
+    change(&open.home, TransactionChange::Join(open.id.clone(), open.user, groups));
+    logs[1].block_on(async |log| {
+        log.queue_in_transaction(open.user, Default::default(), &["kept"]).await.await.unwrap();
+    });
+    open.end(true);
+    let until = a_moment();
+    backup(&source, &set);
+    assert_eq!(listed(&restored(&set, &["--until", &until]), names[1]), "1:kept");
+}
+
+#[test]
+fn time_during_the_last_copy_is_beyond_the_set() {
+    let source = Cluster::start(1);
+    let set = folder(&source);
+    source.client().append(&vec!["x".repeat(64 << 10); 8]).unwrap();
+    messages(&command(&source, &["backup", "--to", &set, "--bytes-per-s", "100000"]), 0);
+    let during = (first_point(&set)["ended_ms"].as_u64().unwrap() + 1000).to_string();
+    assert!(during < now_ms(), "the point is dated by its cut, which precedes the slow copy");
+    let line = ["restore", "--from", &set, "--until", &during];
+    assert!(messages(&command(&Cluster::start(1), &line), 3).contains("the set ends"));
+}
+
+#[test]
 fn restore_to_a_time_selects_transactions_by_their_commit() {
     let source = started(1, "2");
     let (set, (names, logs)) = (folder(&source), pair(&source));

@@ -61,7 +61,8 @@ impl StoredTier {
                     (self.store.clone(), &self.url, group),
                     since_ms,
                     |notes| {
-                        notes.committed.iter().for_each(|written| take(group, *written));
+                        let ranges = notes.committed.iter().filter(|of| !of.positions().is_empty());
+                        ranges.for_each(|written| take(group, *written));
                     },
                 );
                 if !self.runtime.block_on(visit)? {

@@ -5,7 +5,7 @@
 //! its outbox until the participant has applied it, so the cut shows it in one of the two.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use loggos_protocol::cut::{CutPage, CutReply, CutRequest, HOLD_MAX, Take, Undelivered, Written};
 use loggos_protocol::transaction::{self, TransactionReply, TransactionRequest};
@@ -34,6 +34,8 @@ pub struct Cut {
     pub forgotten_ms: Option<u64>,
     /// How many logs the cluster has ever deleted.
     pub deleted_logs: u64,
+    /// This host's time just before the cut, which has every write that was acknowledged by then.
+    pub taken_ms: u64,
 }
 
 /// Takes a cut. `previous` has each group's slot in the previous point.
@@ -44,6 +46,7 @@ pub(super) async fn take(
     let mut backoff = Backoff::new(client.draw_nonce());
     for _ in 0..TRIES_MAX {
         let (groups, number) = (client.groups().await?, client.draw_nonce());
+        let taken_ms = UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64;
         let snapshots = match snapshots(client, &groups, number, previous).await {
             Err(ClientError::Server { code: ErrorCode::Unsupported, .. }) => {
                 return Err(CopyError::NoCut("a leader runs an earlier version".to_owned()));
@@ -53,7 +56,8 @@ pub(super) async fn take(
         match snapshots {
             // The other groups may depend on writes to one that was added meanwhile.
             Some(snapshots) if client.groups().await? == groups => {
-                return Ok(combine(number, snapshots));
+                let (cut, listings) = combine(number, snapshots);
+                return Ok((Cut { taken_ms, ..cut }, listings));
             }
             _ => sleep(backoff.next()).await,
         }
@@ -138,7 +142,8 @@ fn combine(
         for written in snapshot.undecided {
             let commit = Undelivered { participant: group.0, number: written.number };
             if undelivered.contains(&(written.home, commit)) {
-                cut.committed.push(written);
+                // Only the home's decision dates it.
+                cut.committed.push(Written { ended_ms: u64::MAX, ..written });
             } else if let Some(&first) = firsts.get(&written.log).filter(|at| **at < written.end) {
                 let ranges = listing.undecided.entry(written.log).or_default();
                 ranges.push_back(written.first.max(first)..written.end);
@@ -194,7 +199,7 @@ mod tests {
             ..CutPage::default()
         };
         let (cut, listings) = combine(0, [(GroupId(0), home), (GroupId(1), participant)].into());
-        assert_eq!(cut.committed, [written(0, 5, 2)]);
+        assert_eq!(cut.committed, [Written { ended_ms: u64::MAX, ..written(0, 5, 2) }]);
         assert_eq!(listings[&GroupId(1)].undecided[&9], [1..2, 4..6]);
     }
 }
