@@ -30,13 +30,13 @@ use crate::status::MemberRole;
 /// Level 7 protects a tier from copies of its cluster, and adds stored Kafka batches, huge records,
 /// runs that span logs, fence guards and backdated restores. Level 8 adds
 /// [compaction by key](crate::compaction) and placement, and lets a tier rewrite its objects and
-/// move. Level 9 adds transactions.
+/// move. Level 9 adds transactions, and level 10 limits ACLs to what they permit in Kafka.
 pub const FEATURE_LEVEL_MAX: u16 = 10;
 
 /// The maximum length of the list of removed nodes. Once it is full, every unused id below the
 /// first entry also counts as removed.
 const REMOVED_MAX: usize = 256;
-/// The entry in the encoded list of removed nodes that stands for the token requirement.
+/// The entry in the list of removed nodes that stands for the token requirement.
 const TOKENS_MARK: NodeId = NodeId(0);
 
 /// One member of a [`Configuration`].
@@ -118,10 +118,9 @@ pub struct Configuration {
     /// The longest leader lease that may be requested. `None` means the maximum, which a node waits
     /// out on every start.
     pub lease_ms: Option<u8>,
-    /// Former members, sorted by id; see [`Configuration::has_removed`].
+    /// Former members, sorted by id; see [`Configuration::has_removed`]. The id 0 stands for
+    /// [`Configuration::requires_tokens`].
     pub removed: Vec<NodeId>,
-    /// Whether every client needs an access token, whatever the flags of the node that serves it.
-    pub requires_tokens: bool,
 }
 
 impl Configuration {
@@ -161,8 +160,19 @@ impl Configuration {
 
     /// Whether this id is retired and can never be used by a member again.
     pub fn has_removed(&self, node: NodeId) -> bool {
-        let is_below_list = self.removed.len() >= REMOVED_MAX - 1 && node < self.removed[0];
-        self.member(node).is_none() && (is_below_list || self.removed.contains(&node))
+        let former = self.former_members();
+        let is_below_list = former.len() >= REMOVED_MAX - 1 && node < former[0];
+        self.member(node).is_none() && (is_below_list || former.contains(&node))
+    }
+
+    /// The ids in `removed` that were members.
+    pub fn former_members(&self) -> &[NodeId] {
+        &self.removed[usize::from(self.requires_tokens())..]
+    }
+
+    /// Whether every client needs an access token, whatever the flags of the node that serves it.
+    pub fn requires_tokens(&self) -> bool {
+        self.removed.first() == Some(&TOKENS_MARK)
     }
 
     /// Removes a member permanently.
@@ -176,13 +186,14 @@ impl Configuration {
 
     /// Turns the token requirement on or off.
     pub fn set_requires_tokens(&mut self, requires_tokens: bool) {
-        self.requires_tokens = requires_tokens;
+        let old_mark = ..usize::from(self.requires_tokens());
+        self.removed.splice(old_mark, requires_tokens.then_some(TOKENS_MARK));
         self.limit_removed();
     }
 
     fn limit_removed(&mut self) {
-        if self.removed.len() + usize::from(self.requires_tokens) > REMOVED_MAX {
-            self.removed.remove(0);
+        if self.removed.len() > REMOVED_MAX {
+            self.removed.remove(usize::from(self.requires_tokens()));
         }
     }
 
@@ -201,9 +212,8 @@ impl Configuration {
         out.put_u8(self.lease_ms.unwrap_or(u8::MAX));
         out.put_u8(self.members.len() as u8);
         self.members.iter().for_each(|member| member.write(&mut out));
-        let mark = self.requires_tokens.then_some(TOKENS_MARK);
-        out.put_u16(self.removed.len() as u16 + u16::from(self.requires_tokens));
-        mark.iter().chain(&self.removed).for_each(|node| out.put_u16(node.0));
+        out.put_u16(self.removed.len() as u16);
+        self.removed.iter().for_each(|node| out.put_u16(node.0));
         out
     }
 
@@ -216,7 +226,7 @@ impl Configuration {
         let members = (0..fields.u8().ok()?).map(|_| Member::read(fields).ok());
         let members: Vec<Member> = members.collect::<Option<_>>()?;
         let removed = (0..fields.u16().ok()?).map(|_| fields.u16().ok().map(NodeId));
-        let mut removed: Vec<NodeId> = removed.collect::<Option<_>>()?;
+        let removed: Vec<NodeId> = removed.collect::<Option<_>>()?;
         let is_valid = fields.end().is_ok()
             && (1..u32::MAX).contains(&epoch.0)
             && members.len() <= MEMBERS_MAX
@@ -224,8 +234,6 @@ impl Configuration {
             && members.iter().any(Member::may_lead)
             && removed.len() <= REMOVED_MAX
             && removed.is_sorted_by(|a, b| a < b);
-        let requires_tokens = removed.first() == Some(&TOKENS_MARK);
-        removed.retain(|node| *node != TOKENS_MARK);
         is_valid.then_some(Configuration {
             epoch,
             feature_level,
@@ -233,7 +241,6 @@ impl Configuration {
             accept_quorum_wanted,
             lease_ms,
             removed,
-            requires_tokens,
         })
     }
 }
@@ -385,6 +392,7 @@ mod tests {
             (100..end).for_each(|node| closed.remove(NodeId(node)));
             for requires_tokens in [true, false] {
                 closed.set_requires_tokens(requires_tokens);
+                assert_eq!(closed.requires_tokens(), requires_tokens);
                 assert!(closed.encode().len() <= Configuration::BYTES_MAX);
                 assert_eq!(Configuration::decode(&closed.encode()).as_ref(), Some(&closed));
                 assert!((100..end).all(|node| closed.has_removed(NodeId(node))));

@@ -53,7 +53,7 @@ impl NodeIdentity {
     /// must keep skipping damaged entries even after its peers are removed.
     pub(crate) fn has_had_peers(&self) -> bool {
         self.members.len() > 1
-            || self.configuration.as_ref().is_some_and(|known| !known.removed.is_empty())
+            || self.configuration.as_ref().is_some_and(|known| !known.former_members().is_empty())
     }
 
     /// The identity at startup, as stored in the data directory.

@@ -290,7 +290,7 @@ impl Node {
     /// Whether the newest known configuration requires access tokens.
     #[inline]
     pub(crate) fn requires_tokens(&self) -> bool {
-        self.options.identity.configuration.as_ref().is_some_and(|known| known.requires_tokens)
+        self.options.identity.configuration.as_ref().is_some_and(|known| known.requires_tokens())
     }
 
     pub(crate) fn set_token_policy(&mut self, policy: TokenPolicy) {
@@ -306,7 +306,7 @@ impl Node {
         }
         let held = self.held_configurations();
         let newest = held.iter().chain(&self.identity().configuration).max_by_key(|of| of.epoch);
-        if newest.is_some_and(|known| known.requires_tokens) {
+        if newest.is_some_and(|known| known.requires_tokens()) {
             self.applier.halt_without_root_token();
         }
     }
