@@ -34,6 +34,7 @@ fn encode(cluster: ClusterId, notes: &CommitNotes) -> Vec<u8> {
         number.put(&mut out);
     }
     notes.has_transactions.put(&mut out);
+    notes.has_keys.put(&mut out);
     notes.committed.put(&mut out);
     notes.undecided.put(&mut out);
     out
@@ -52,6 +53,7 @@ fn decode(cluster: ClusterId, content: &[u8]) -> Option<CommitNotes> {
         after: (Slot(take()?), take()?),
         through: (Slot(take()?), take()?),
         has_transactions: Encoded::take(from)?,
+        has_keys: Encoded::take(from)?,
         committed: Encoded::take(from)?,
         undecided: Encoded::take(from)?,
     })

@@ -126,6 +126,16 @@ impl StoredTier {
         self.groups.iter().any(|group| group.commits.has_transactions())
     }
 
+    /// Whether the store shows that the cluster had keys.
+    pub fn lacks_keys(&self) -> bool {
+        self.groups.iter().flat_map(|group| &group.commits.current).any(|notes| notes.has_keys)
+    }
+
+    /// Whether some records were appended after their group's head, so nothing describes them.
+    pub fn has_undescribed_records(&self) -> bool {
+        self.groups.iter().any(|group| !group.overtaken.is_empty())
+    }
+
     /// Turns the records of the transactions that the tier may not have whole into gaps, and
     /// returns how many such transactions there are.
     pub fn leave_out_torn_transactions(&mut self) -> Result<Result<usize, Doubt>, BackupError> {

@@ -79,7 +79,7 @@ pub struct NewHead {
     pub logs: Vec<StoredLog>,
     /// Copies of the gateways' catalog logs. With `None`, the head keeps those of its predecessor.
     pub copies: Option<Vec<CopiedLog>>,
-    /// `None` if the group is the only one and has never used transactions.
+    /// `None` if the group is the only one, has no keys and has never used transactions.
     pub commits: Option<CommitNotes>,
 }
 
@@ -90,6 +90,8 @@ pub struct CommitNotes {
     pub version: u64,
     /// Whether the group has ever taken part in a transaction.
     pub has_transactions: bool,
+    /// Whether the group has keys, which a tier does not store.
+    pub has_keys: bool,
     /// `committed` has every commit after this slot and time.
     pub after: (Slot, u64),
     /// The slot and time at which the notes were taken.

@@ -66,13 +66,16 @@ pub(super) fn restore(url: &str, args: &RestoreArgs) -> Result<(), CliError> {
         "warning: a tier has no keys or access tokens, and none of the records that were still on \
          the disks (at least {untiered}); new records will reuse their positions"
     );
-    let mut objections = objections_to(&tier, args);
+    let (mut objections, skew) = (objections_to(&tier, args), tier.skew(&contents));
     objections.extend(match torn {
         Some(Err(doubt)) => Some(Objection::torn(&doubt.to_string(), args)),
         Some(Ok(_)) => (!gaps.is_empty()).then(|| Objection::torn("records are missing", args)),
         // In the tier of an earlier version, only the gaps of aborted records reveal transactions.
         None if tier.has_transactions() || contents.has_aborts => {
             Some(Objection::torn("each log ends at its last tiered record", args))
+        }
+        None if skew.is_some() && tier.has_undescribed_records() => {
+            Some(Objection::torn("the store lacks the head that describes its last upload", args))
         }
         None => None,
     });
@@ -83,7 +86,7 @@ pub(super) fn restore(url: &str, args: &RestoreArgs) -> Result<(), CliError> {
         );
         objections.push(Objection::gaps(effect, args));
     }
-    objections.extend(tier.skew(&contents).map(|why| Objection::skew(&why, args)));
+    objections.extend(skew.map(|why| Objection::skew(&why, args)));
     let mut output = write_plan(target, (&plan, &contents), objections, args)?;
     if args.json {
         output.json(&json!({
@@ -101,6 +104,10 @@ pub(super) fn restore(url: &str, args: &RestoreArgs) -> Result<(), CliError> {
 
 fn objections_to(tier: &StoredTier, args: &RestoreArgs) -> Vec<Objection> {
     let mut found = Vec::new();
+    if tier.lacks_keys() {
+        let effect = "the cluster had keys, and only a backup has those";
+        found.push(Objection::gaps(effect.to_owned(), args));
+    }
     if let count @ 1.. = tier.unplaced_objects() {
         let effect = format!(
             "records in {count} newer objects are left out. They follow a gap, are unreadable, or \

@@ -122,6 +122,19 @@ fn lost_objects_are_reported_and_skipped_only_on_request() {
 }
 
 #[test]
+fn tier_of_a_cluster_with_keys_is_restored_only_with_a_flag() {
+    let source = Cluster::start(1);
+    source.command("kv put key value").unwrap();
+    let tier = set_tier(&source);
+    source.client().append(&["record"]).unwrap();
+    wait_until_stored(&tier, "default", [0, 1, 1]);
+    source.wait_until_all_tiered("default");
+    let (target, line) = (Cluster::start(1), format!("restore --from-tier {tier}"));
+    assert!(target.command(&line).unwrap_err().contains("the cluster had keys"));
+    target.command(&format!("{line} --allow-gaps")).unwrap();
+}
+
+#[test]
 fn kafka_topics_come_back() {
     secure::choose(None);
     let [(mut source, old_broker), (target, broker)] = [(); 2].map(|()| {

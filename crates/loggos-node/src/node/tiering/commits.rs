@@ -24,7 +24,8 @@ impl Commits {
     ) -> Option<CommitNotes> {
         // Even a group without transactions must show until when it had none.
         let has_transactions = at.machine.coordinator().is_some();
-        if !has_transactions && at.groups_in_head().0 == 1 {
+        let has_keys = at.machine.keys().bytes() > 0;
+        if !has_transactions && !has_keys && at.groups_in_head().0 == 1 {
             return None;
         }
         let participant = at.machine.logs().transactions();
@@ -35,6 +36,7 @@ impl Commits {
         Some(CommitNotes {
             version: at.tier.version(),
             has_transactions,
+            has_keys,
             after: self.stored.max(journal.start()),
             through,
             untiered_since_ms: untiered_since_ms.min(now_ms),
