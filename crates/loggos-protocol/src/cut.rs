@@ -13,7 +13,6 @@
 //! These types are not part of the crate's stable API.
 #![allow(missing_docs, reason = "the module is hidden")]
 
-use std::ops::Range;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
@@ -82,8 +81,9 @@ pub struct Written {
 }
 
 impl Written {
-    pub fn positions(&self) -> Range<u64> {
-        self.first..self.end
+    /// Whether this only dates the home's decision, and has no records.
+    pub fn is_decision(&self) -> bool {
+        self.first == self.end
     }
 }
 

@@ -64,7 +64,7 @@ impl Outcomes {
             let is_left_out = |of: Written| {
                 let is_lacking = firsts.get(&of.log).is_none_or(|first| of.first < *first)
                     || short.get(&of.log).is_some_and(|from| *from <= point.number);
-                is_lacking && !of.positions().is_empty()
+                is_lacking && !of.is_decision()
             };
             commits.extend(read(point)?.into_iter().map(|of| (of, is_left_out(of))));
         }
@@ -94,7 +94,7 @@ impl Outcomes {
         // The base has these whole, even if a group has only learnt of the commit afterwards.
         included.extend(in_base.iter().map(identify));
         let (mut outcomes, mut needed_from_ms) = (Outcomes::default(), until_ms);
-        for (written, _) in later.iter().filter(|(of, _)| !of.positions().is_empty()) {
+        for (written, _) in later.iter().filter(|(of, _)| !of.is_decision()) {
             if included.contains(&identify(written)) {
                 let end = outcomes.included_ends.entry(written.log).or_default();
                 *end = written.end.max(*end);

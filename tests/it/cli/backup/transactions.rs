@@ -24,7 +24,12 @@ struct Open {
 impl Open {
     /// Begins a transaction, and appends a record to each log, with `body` and the key `k`.
     fn with(logs: &[Client], body: &str) -> Open {
-        let (home, id) = (logs[0].clone(), format!("test/{body}"));
+        Open::in_home(logs[0].clone(), logs, body)
+    }
+
+    /// Like [`Open::with`], with the group of `home` as the transaction's home.
+    fn in_home(home: Client, logs: &[Client], body: &str) -> Open {
+        let id = format!("test/{body}");
         let nonce = Checksum::of(body.as_bytes()).0.into();
         let claim = Claim { nonce, timeout_ms: 3_600_000, expected: None };
         home.block_on(async |home| home.enable_transactions().await).unwrap();
@@ -143,23 +148,23 @@ fn restore_to_a_time_refuses_what_no_point_has() {
 
 #[test]
 fn commit_counts_from_its_acknowledgement() {
-    let source = started(1, "2");
+    let source = started(3, "2");
     let (set, (names, logs)) = (folder(&source), pair(&source));
     backup(&source, &set);
-    // The home has none of the records, so only the other group would date them.
-    let mut open = Open::with(&logs[1..], "unused");
-    (open.home, open.id) = (logs[0].clone(), "test/elsewhere".to_owned());
-    let claim = Claim { nonce: 1, timeout_ms: 3_600_000, expected: None };
-    open.user = change(&open.home, TransactionChange::Claim(open.id.clone(), claim));
-    let groups = [logs[1].log().group()].into_iter().collect();
-    change(&open.home, TransactionChange::Join(open.id.clone(), open.user, groups));
-    logs[1].block_on(async |log| {
-        log.queue_in_transaction(open.user, Default::default(), &["kept"]).await.await.unwrap();
+    // The home has none of the records, and the group that has them learns of the commit late.
+    let open = Open::in_home(logs[0].clone(), &logs[1..], "kept");
+    let leader = |log: &Client| log.status().ok()?.leader;
+    let stopped = wait_for("the groups have different leaders", || {
+        leader(&logs[0]).zip(leader(&logs[1])).filter(|(home, other)| home != other)
     });
+    let stopped = &source.nodes[usize::from(stopped.1) - 1];
+    stopped.stop_and_wait();
     open.end(true);
     let until = a_moment();
+    stopped.go_on();
+    assert_eq!(listed(&source, names[1]), "0:kept");
     backup(&source, &set);
-    assert_eq!(listed(&restored(&set, &["--until", &until]), names[1]), "1:kept");
+    assert_eq!(listed(&restored(&set, &["--until", &until]), names[1]), "0:kept");
 }
 
 #[test]

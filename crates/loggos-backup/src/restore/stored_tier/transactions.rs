@@ -61,7 +61,7 @@ impl StoredTier {
                     (self.store.clone(), &self.url, group),
                     since_ms,
                     |notes| {
-                        let ranges = notes.committed.iter().filter(|of| !of.positions().is_empty());
+                        let ranges = notes.committed.iter().filter(|of| !of.is_decision());
                         ranges.for_each(|written| take(group, *written));
                     },
                 );
