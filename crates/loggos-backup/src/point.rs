@@ -91,8 +91,17 @@ pub struct Point {
     /// Whether the logs and keys are a consistent cut. Earlier versions took none.
     #[serde(default)]
     pub(crate) is_cut: bool,
-    /// How many logs the cluster had ever deleted. Only a cut tells.
-    pub(crate) deleted_logs: Option<u64>,
+    /// `None` unless the nodes have taken the cut. A single group needs no help with that.
+    pub(crate) deletions: Option<Deletions>,
+}
+
+/// Reveals the logs and key spaces that came and went between two points.
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Deletions {
+    /// How many logs the cluster had ever deleted.
+    pub logs: u64,
+    /// Changes whenever a key space is removed.
+    pub key_spaces: u64,
 }
 
 /// Cluster state that the point does not include.

@@ -18,7 +18,7 @@ use super::history::{check_history, find_reverted};
 use super::keys::{SavedSpaces, list_spaces, save_spaces};
 use super::object::{OBJECT_BYTES, Object};
 use super::point::{
-    FORMAT_OF_LOGS, FORMAT_WITH_BATCHES, FORMAT_WITH_GAPS, FORMAT_WITH_KEYS,
+    Deletions, FORMAT_OF_LOGS, FORMAT_WITH_BATCHES, FORMAT_WITH_GAPS, FORMAT_WITH_KEYS,
     FORMAT_WITH_LARGE_VALUES, FORMAT_WITH_TIERED, FORMAT_WITH_TRANSACTIONS_OR_RULES, LeftOut,
     Point, load_points,
 };
@@ -95,7 +95,7 @@ pub fn take_point(
         access_tokens: Vec::new(),
         left_out: None,
         is_cut: false,
-        deleted_logs: None,
+        deletions: None,
     };
     let mut tier_copy = TierCopy::new(number, &last.map(Point::stable_logs).unwrap_or_default());
     if let Some(on_copied) =
@@ -164,7 +164,8 @@ pub fn take_point(
     (point.logs, point.tiered) = (logs, tier_copy.objects);
     (point.key_spaces, point.is_cut) = (spaces, is_cut);
     point.compacted.finish(&numbers);
-    point.deleted_logs = copier.cut().map(|cut| cut.deleted_logs);
+    point.deletions =
+        copier.cut().map(|cut| Deletions { logs: cut.deleted_logs, key_spaces: cut.removal_mark });
     let cut_ms = copier.cut().map(|cut| cut.taken_ms).filter(|_| is_cut);
     point.transactions.are_used = copier.has_transactions();
     if let Some(cut) = copier.cut().filter(|_| copier.has_transactions()) {

@@ -101,6 +101,8 @@ pub struct CutPage {
     pub has_transactions: bool,
     /// How many logs the group has ever deleted.
     pub deleted_logs: u64,
+    /// Changes whenever a key space is removed.
+    pub removal_mark: u64,
     /// If `committed` lacks some of the commits that were asked for, the time of the last of those.
     pub forgotten_ms: Option<u64>,
     pub logs: Vec<LogStatus>,

@@ -338,6 +338,13 @@ impl KeySpaces {
         self.with_space(space, |of| reply(applied, of.revision(), of.query(query, self.clock)))
     }
 
+    /// A number that changes whenever a key space that was written to is removed.
+    pub fn removal_mark(&self) -> u64 {
+        let removed = self.spaces.values().filter(|space| space.is_removed());
+        let unused = Space::default().revision().0;
+        removed.map(|space| space.revision().0 - unused).fold(0, u64::wrapping_add)
+    }
+
     /// Whether a change has created this key space, and it has not been removed since.
     pub fn contains(&self, space: &str) -> bool {
         self.spaces.get(space).is_some_and(|space| !space.is_removed())

@@ -70,14 +70,22 @@ fn messages(output: &Output, code: i32) -> String {
 }
 
 fn first_point(set: &str) -> Value {
-    let stored = std::fs::read_to_string(format!("{set}/point-000001")).expect("it is there");
+    read_point(set, 1)
+}
+
+fn read_point(set: &str, number: usize) -> Value {
+    let stored = std::fs::read_to_string(format!("{set}/point-{number:06}")).expect("it is there");
     serde_json::from_str(stored.split_once('\n').expect("a checksum").1).expect("it is JSON")
 }
 
 fn replace_first_point(set: &str, point: &Value) {
+    replace_point(set, 1, point);
+}
+
+fn replace_point(set: &str, number: usize, point: &Value) {
     let json = point.to_string();
     let stored = format!("{:08x}\n{json}", Checksum::of(json.as_bytes()).0);
-    std::fs::write(format!("{set}/point-000001"), stored).expect("it is ours");
+    std::fs::write(format!("{set}/point-{number:06}"), stored).expect("it is ours");
 }
 
 fn contents(cluster: &Cluster) -> Contents {

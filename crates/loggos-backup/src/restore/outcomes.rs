@@ -31,6 +31,8 @@ pub(super) struct Outcomes {
     included_ends: BTreeMap<u32, u64>,
     /// A point that lacks commits which matter.
     pub uninformed_point: Option<usize>,
+    /// A point that lacks any of the commits since the previous one.
+    pub forgetful_point: Option<usize>,
 }
 
 impl Outcomes {
@@ -69,15 +71,19 @@ impl Outcomes {
             commits.extend(read(point)?.into_iter().map(|of| (of, is_left_out(of))));
         }
         let (outcomes, needed_from_ms) = Outcomes::select(&in_base, &commits, until_ms);
-        let lacks_commits = |point: &&Point| {
+        let lacks_commits = |point: &Point, from_ms: u64| {
             let forgotten_ms = match &point.transactions.commits {
                 Some(commits) => commits.forgotten_ms,
                 None => point.transactions.are_used.then_some(point.ended_ms),
             };
-            forgotten_ms.is_some_and(|ms| needed_from_ms < ms + CLOCK_SKEW_MS_MAX)
+            forgotten_ms.is_some_and(|ms| from_ms < ms + CLOCK_SKEW_MS_MAX)
         };
         Ok(Outcomes {
-            uninformed_point: later.iter().rfind(lacks_commits).map(|of| of.number),
+            uninformed_point: later
+                .iter()
+                .rfind(|of| lacks_commits(of, needed_from_ms))
+                .map(|of| of.number),
+            forgetful_point: later.iter().rfind(|of| lacks_commits(of, 0)).map(|of| of.number),
             ..outcomes
         })
     }

@@ -14,7 +14,7 @@ use super::plan::{Contents, RestorePlan, Source};
 use super::retention::most_generous;
 use crate::error::BackupError;
 use crate::keys::SavedSpace;
-use crate::point::Point;
+use crate::point::{Deletions, Point};
 use crate::reader::{GroupReader, ValidObjects, valid_objects};
 use crate::runs::RunSource;
 use crate::store::Store;
@@ -35,6 +35,8 @@ pub struct Selection<'a> {
     base: Option<&'a Point>,
     /// The logs that may lack records which they had at `until_ms`.
     incomplete: BTreeSet<&'a str>,
+    /// How many logs were deleted after one of the points around `until_ms` had saved them.
+    deleted_count: u64,
     valid: ValidObjects,
     outcomes: Outcomes,
     tokens: CurrentTokens,
@@ -109,6 +111,7 @@ impl<'a> Selection<'a> {
             incomplete.extend(has_gap.then_some(later.name.as_str()));
             if has_gap && logs.get(&later.log).is_none_or(|log| log.tail < later.tail)
                 || ends.contains_key(&later.log)
+                || lacks_history
             {
                 short.entry(later.log).or_insert(point.number);
             }
@@ -125,6 +128,7 @@ impl<'a> Selection<'a> {
         let last = points[points.len() - 1].log_ids();
         let saved = points[passed.saturating_sub(1)..].iter().flat_map(|point| &point.logs);
         let deleted = saved.filter(|log| !last.contains(&log.log));
+        let deleted_count = BTreeSet::from_iter(deleted.clone().map(|log| log.log)).len() as u64;
         incomplete.extend(deleted.map(|log| log.name.as_str()).filter(|name| !is_internal(name)));
         let saved = base.iter().flat_map(|point| &point.key_spaces);
         let mut key_spaces: BTreeMap<_, _> =
@@ -148,6 +152,7 @@ impl<'a> Selection<'a> {
             until_ms,
             base,
             incomplete,
+            deleted_count,
             valid: valid_objects(points, &ends),
             outcomes,
             tokens: CurrentTokens::read(store, newest)?,
@@ -237,7 +242,9 @@ impl<'a> Selection<'a> {
     /// A point that lacks the commit times of transactions that may have been open at the target
     /// time.
     pub fn point_without_commits(&self) -> Option<usize> {
-        self.outcomes.uninformed_point
+        // Any forgotten commit may have written to a log that lacks records.
+        let lacks_records = !self.incomplete.is_empty() || self.unsaved().is_some();
+        self.outcomes.uninformed_point.or(self.outcomes.forgetful_point.filter(|_| lacks_records))
     }
 
     /// The logs that may lack records of the target time, because they were trimmed, compacted or
@@ -246,19 +253,29 @@ impl<'a> Selection<'a> {
         self.incomplete.iter().copied().collect()
     }
 
-    /// Whether a log was created and deleted between the points around the target time.
-    pub fn lacks_a_log(&self) -> bool {
-        let (last, from) = (self.last_point(), self.base.map_or(0, |base| base.number - 1));
-        let saved = BTreeSet::from_iter(self.points[from..].iter().flat_map(Point::log_ids));
-        let deleted_after_saving = (saved.len() - last.log_ids().len()) as u64;
-        let counts = self.base.map_or(Some(0), |base| base.deleted_logs).zip(last.deleted_logs);
-        counts.is_some_and(|(before, after)| after > before + deleted_after_saving)
+    /// Says what may have been created and deleted between the points around the target time, so
+    /// that neither has it.
+    pub fn unsaved(&self) -> Option<&'static str> {
+        let last = Some(self.last_point())
+            .filter(|last| self.base.is_none_or(|base| base.number < last.number))?;
+        let before = self.base.map_or(Some(Deletions::default()), |base| base.deletions);
+        match before.zip(last.deletions) {
+            None => Some("a log or key space may have been"),
+            Some((before, after)) if after.logs > before.logs + self.deleted_count => {
+                Some("a log was")
+            }
+            Some((before, after)) => {
+                (after.key_spaces != before.key_spaces).then_some("a key space may have been")
+            }
+        }
     }
 
     /// Whether the set ends before the target time.
     pub fn is_too_late(&self) -> bool {
-        let Point { is_cut, began_ms, ended_ms, .. } = *self.newest;
-        self.until_ms.is_some_and(|until_ms| until_ms > if is_cut { ended_ms } else { began_ms })
+        // Without a cut by the nodes, a point is dated by the end of its copy.
+        let Point { deletions, began_ms, ended_ms, .. } = *self.newest;
+        let whole_ms = if deletions.is_some() { ended_ms } else { began_ms };
+        self.until_ms.is_some_and(|until_ms| whole_ms < until_ms)
     }
 
     /// The point to be restored, if it may have a write without an earlier one.

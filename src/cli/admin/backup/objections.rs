@@ -59,10 +59,12 @@ pub(super) fn of_selection(selection: &Selection<'_>, args: &RestoreArgs) -> Vec
         );
         found.push(Objection::gaps(effect, args));
     }
-    if selection.lacks_a_log() {
-        let effect = "a log was created and deleted between two points, so neither has it. It is \
-                      left out, together with any transactions that wrote to it";
-        found.push(Objection::gaps(effect.to_owned(), args));
+    if let Some(what) = selection.unsaved() {
+        let effect = format!(
+            "{what} created and deleted between two points, so neither has it. It is left out, \
+             together with any transactions that wrote to it"
+        );
+        found.push(Objection::gaps(effect, args));
     }
     if selection.is_too_late() {
         let effect = format!(

@@ -147,17 +147,49 @@ fn restore_to_a_time_refuses_what_no_point_has() {
 }
 
 #[test]
+fn restore_to_a_time_refuses_a_key_space_that_no_point_has() {
+    let source = Cluster::start(1);
+    let set = folder(&source);
+    source.client().append(&["older"]).unwrap();
+    backup(&source, &set);
+    source.command("kv put key value --space jobs").unwrap();
+    let until = a_moment();
+    source.command("kv remove-space jobs --force").unwrap();
+    backup(&source, &set);
+    let line = ["restore", "--from", &set, "--until", &until];
+    let said = messages(&command(&Cluster::start(1), &line), 3);
+    assert!(said.contains("a key space may have been created and deleted"), "{said}");
+}
+
+#[test]
+fn restore_to_a_time_refuses_a_lost_log_beside_forgotten_commits() {
+    let source = started(1, "2");
+    let (set, (names, logs)) = (folder(&source), pair(&source));
+    backup(&source, &set);
+    Open::with(&logs, "both").end(true);
+    let until = a_moment();
+    source.command(&format!("log delete {} --yes", names[1])).unwrap();
+    backup(&source, &set);
+    // As if the nodes had restarted long before the target time.
+    let mut point = read_point(&set, 2);
+    point["transactions"]["commits"] = json!({"object": null, "forgotten_ms": 1});
+    replace_point(&set, 2, &point);
+    let line = ["restore", "--from", &set, "--until", &until, "--allow-gaps"];
+    assert!(messages(&command(&Cluster::start(1), &line), 3).contains(ALLOW_TORN));
+}
+
+#[test]
 fn commit_counts_from_its_acknowledgement() {
     let source = started(3, "2");
     let (set, (names, logs)) = (folder(&source), pair(&source));
     backup(&source, &set);
     // The home has none of the records, and the group that has them learns of the commit late.
+    for (node, log) in (1..).zip(&logs) {
+        let transfer = format!("transfer-leader --to {node} --group {}", log.log().group().0);
+        wait_for("the group has its leader", || source.command(&transfer).ok());
+    }
     let open = Open::in_home(logs[0].clone(), &logs[1..], "kept");
-    let leader = |log: &Client| log.status().ok()?.leader;
-    let stopped = wait_for("the groups have different leaders", || {
-        leader(&logs[0]).zip(leader(&logs[1])).filter(|(home, other)| home != other)
-    });
-    let stopped = &source.nodes[usize::from(stopped.1) - 1];
+    let stopped = &source.nodes[1];
     stopped.stop_and_wait();
     open.end(true);
     let until = a_moment();

@@ -137,6 +137,7 @@ impl Server {
             slot,
             has_transactions: machine.coordinator().is_some(),
             deleted_logs: machine.logs().deleted_count(),
+            removal_mark: machine.keys().removal_mark(),
             forgotten_ms,
             logs,
             undecided: undecided.map(for_client).collect(),
