@@ -9,6 +9,7 @@ use loggos_protocol::transaction::Transactor;
 
 use crate::accounts::Account;
 use crate::announced_offsets::AnnouncedOffsets;
+use crate::api::GroupHistory;
 use crate::app::App;
 use crate::error::{Code, Failure};
 use crate::last_join::LastJoin;
@@ -25,8 +26,7 @@ pub(crate) struct Caller {
     /// Lets all lookups of the current request share one read of the topic catalog.
     pub(crate) refresh: SharedRefresh,
     pub(crate) last_join: LastJoin,
-    /// Whether a group has not known a member on this connection.
-    pub(crate) was_unknown: AtomicBool,
+    pub(crate) group_history: GroupHistory,
     /// The last producer whose commit has found no open transaction.
     pub(crate) early_committer: Mutex<Option<Transactor>>,
     pub(crate) announced_offsets: AnnouncedOffsets,

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use loggos_client::{Action, Permission};
 
@@ -53,7 +52,9 @@ pub(super) fn code_of<T>(result: &Result<T, Code>) -> Code {
 
 /// Like [`code_of`], for a member's request. Notes if its group does not know the member.
 pub(super) fn code_for_member<T>(caller: &Caller, result: &Result<T, Code>) -> Code {
-    caller.was_unknown.fetch_or(code_of(result) == Code::UnknownMemberId, Ordering::Relaxed);
+    if code_of(result) == Code::UnknownMemberId {
+        caller.group_history.note_unknown_member();
+    }
     code_of(result)
 }
 
@@ -71,6 +72,7 @@ pub(super) fn may_describe(caller: &Caller, group: &str) -> bool {
 
 /// Like [`shard`], but for requests that change nothing.
 pub(super) fn described_shard<'a>(caller: &'a Caller, group: &str) -> Result<&'a Shard, Code> {
+    caller.group_history.note_inspection();
     let is_permitted = may_describe(caller, group);
     is_permitted.then(|| caller.app.groups.shard(group)).ok_or(Code::GroupAuthorizationFailed)
 }

@@ -1,9 +1,8 @@
 //! OffsetCommit: stores a consumer group's offsets, and replies once they are durable.
 
-use std::sync::atomic::Ordering;
-
 use super::call::Call;
 use super::group_requests::{TopicAccess, code_for_member, read_claim, refresh_topics, shard};
+use super::outdated_offsets;
 use crate::caller::Caller;
 use crate::error::Code;
 use crate::groups::{Claim, METADATA_BYTES_MAX, Offset, OffsetsByTopic};
@@ -82,26 +81,9 @@ impl OffsetCommit {
     async fn commit(&mut self, caller: &Caller) -> Result<(), Code> {
         let shard = shard(caller, &self.group)?;
         let offsets = self.topics.accept(caller).await?;
-        // Once it is told that it is unknown, aiokafka commits its position as a non-member.
-        let was_member = self.claim.generation < 0 && caller.was_unknown.load(Ordering::Relaxed);
-        if was_member && may_be_outdated(caller, &offsets) {
-            return Err(Code::UnknownMemberId);
-        }
+        outdated_offsets::check(caller, (shard, &self.group), &self.claim, &offsets).await?;
         shard.commit(&self.group, self.claim.clone(), offsets).await
     }
-}
-
-/// Whether an offset is beyond the end that a restore or a recovery has left, without the epoch
-/// that would show that it was read afterwards.
-fn may_be_outdated(caller: &Caller, offsets: &OffsetsByTopic) -> bool {
-    offsets.iter().any(|(name, of_topic)| {
-        let Some(topic) = caller.app.topics.cached(name) else { return false };
-        let divergence = caller.client.cluster_id().and_then(|own| topic.divergence_into(own.0));
-        of_topic.partitions.iter().any(|(index, new)| {
-            new.leader_epoch < topic.record_epoch()
-                && divergence.is_some_and(|it| new.offset > it.end(*index) as i64)
-        })
-    })
 }
 
 impl Call for OffsetCommit {

@@ -5,6 +5,7 @@ use loggos_protocol::transaction::{GroupSet, Transactor};
 use super::call::Call;
 use super::group_requests::{read_claim, shard};
 use super::offset_commit::CommittedTopics;
+use super::outdated_offsets;
 use crate::caller::Caller;
 use crate::error::Code;
 use crate::groups::Claim;
@@ -26,6 +27,7 @@ impl TxnOffsetCommit {
     async fn commit(&mut self, caller: &Caller, version: i16) -> Result<(), Code> {
         let (id, shard) = (TransactionalId::new(caller, &self.id)?, shard(caller, &self.group)?);
         let offsets = self.topics.accept(caller).await?;
+        outdated_offsets::check(caller, (shard, &self.group), &self.claim, &offsets).await?;
         if version >= JOINS_SINCE {
             let home = caller.app.groups.home(&self.group);
             id.join_implicitly(self.user, home, GroupSet::default()).await?;

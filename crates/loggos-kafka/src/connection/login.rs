@@ -58,7 +58,7 @@ pub(super) async fn log_in(
         client_id: String::new(),
         refresh: Default::default(),
         last_join: Default::default(),
-        was_unknown: Default::default(),
+        group_history: Default::default(),
         early_committer: Default::default(),
         must_reconnect: Default::default(),
         host,

@@ -81,7 +81,7 @@ fn a_restore_ends_the_epoch_and_the_memberships_of_its_backup() {
     let (mut member, _) = Consumer::at_coordinator(&brokers, "g");
     member.kafka.create_topic("t", 1);
     assert_eq!(produce_at_leader(&brokers, &records(10)), Ok(0));
-    member.join().unwrap();
+    member.join().and_then(|()| member.commit("t", 5, "")).unwrap();
     let folder = scratch_dir();
     cluster.command(&format!("backup --to {}/set", folder.path().display())).unwrap();
     assert_eq!(produce_at_leader(&brokers, &records(10)), Ok(10));
@@ -98,6 +98,9 @@ fn a_restore_ends_the_epoch_and_the_memberships_of_its_backup() {
     member.kafka = Consumer::at_coordinator(&brokers, "g").0.kafka;
     assert_eq!(member.commit("t", 20, ""), Err(Code::UnknownMemberId.into()));
     let (mut outsider, _) = Consumer::at_coordinator(&brokers, "g");
+    // Like aiokafka after it has left its group, and then like a tool.
+    assert_eq!(outsider.commit("t", 20, ""), Err(Code::UnknownMemberId.into()));
+    assert_eq!(outsider.fetch("t"), Ok((5, String::new())));
     assert_eq!(outsider.commit("t", 20, ""), Ok(()), "it is empty");
     // Like aiokafka, the member now commits without a generation.
     outsider.kafka = member.kafka;
@@ -129,7 +132,8 @@ fn a_recovery_ends_the_epoch_and_moves_offsets_back() {
     assert_eq!(member.fetch("t"), Ok((10, String::new())));
 
     // Another coordinator must not move the offset back again.
-    assert_eq!(Consumer::at_coordinator(brokers, "g").0.commit("t", 22, ""), Ok(()));
+    let (mut tool, _) = Consumer::at_coordinator(brokers, "g");
+    assert_eq!(tool.fetch("t").and_then(|_| tool.commit("t", 22, "")), Ok(()));
     cluster.kill_node(0);
     cluster.start_node_with(0, &["--kafka", &brokers[0]]);
     assert_eq!(Consumer::at_coordinator(brokers, "g").0.fetch("t"), Ok((22, String::new())));
