@@ -86,7 +86,13 @@ pub(super) async fn find_all(
                 timeout_at(deadline, find(caller, name, index, time, isolation, began_at))
             };
             for result in join_all(Vec::from_iter(wave.iter().map(find))).await {
-                let result = result.or(Err(Code::NotLeaderOrFollower));
+                let result = result.map_err(|_| {
+                    tracing::warn!(
+                        topic = name,
+                        "a search for offsets has taken over {TIME_MAX:?}"
+                    );
+                    Code::NotLeaderOrFollower
+                });
                 results.push(result.and_then(|found| found.map_err(|failure| failure.code)));
             }
         }

@@ -4,8 +4,7 @@
 //! Following these ranges back from the tail divides the partition into *stretches*. Within a
 //! stretch the bounds never decrease, so a binary search is exact.
 //!
-//! A stretch without a bound is scanned. If it is too long for that, a binary search finds an
-//! offset where the timestamps cross the target, and the scan starts [`WINDOW_BYTES`] earlier.
+//! A stretch without a bound is scanned, because any of its records may be out of order.
 
 use std::ops::Range;
 
@@ -20,9 +19,8 @@ use crate::accounts::{Account, Usage};
 use crate::caller::Caller;
 use crate::store_errors;
 
-const WINDOW_BYTES: u64 = 16 << 20;
-/// The longest stretch without a bound that is scanned in full, in multiples of [`WINDOW_BYTES`].
-const WINDOWS_MAX: u64 = 16;
+/// A binary search ends when about this much is left to scan.
+const WINDOW_BYTES: u64 = 1 << 20;
 /// The maximum number of batches to read when following time bounds back from the tail. Older
 /// records are treated as having no bound.
 const HOPS_MAX: usize = 1024;
@@ -77,8 +75,7 @@ impl<'a> Search<'a> {
     pub(super) async fn highest(self) -> Result<Option<Found>, ClientError> {
         let mut best: Option<Found> = None;
         for stretch in self.stretches().await? {
-            let (least_ms, Range { mut start, end }) =
-                (best.map_or(0, |best| best.timestamp_ms), stretch.offsets.clone());
+            let least_ms = best.map_or(0, |best| best.timestamp_ms);
             match stretch.highest_ms {
                 Some(highest_ms) if highest_ms < least_ms => continue,
                 Some(highest_ms) => {
@@ -88,16 +85,11 @@ impl<'a> Search<'a> {
                         continue;
                     }
                 }
-                None if self.is_long(&stretch) => start = end - self.window,
                 None => {}
             }
-            best = self.scan(start..end, least_ms, Goal::Highest).await?.or(best);
+            best = self.scan(stretch.offsets, least_ms, Goal::Highest).await?.or(best);
         }
         Ok(best)
-    }
-
-    fn is_long(&self, stretch: &Stretch) -> bool {
-        stretch.offsets.end - stretch.offsets.start > WINDOWS_MAX * self.window
     }
 
     /// Divides the retained records into stretches, newest first.
@@ -135,7 +127,7 @@ impl<'a> Search<'a> {
         match stretch.highest_ms {
             Some(highest_ms) if highest_ms < time_ms => return Ok(None),
             Some(_) => {
-                while high - low > self.window / WINDOWS_MAX {
+                while high - low > self.window {
                     let middle = low.midpoint(high);
                     match self.bound_at(middle).await?.filter(|bound| {
                         (bound.from..=bound.until).contains(&start)
@@ -147,16 +139,6 @@ impl<'a> Search<'a> {
                         }
                     }
                 }
-            }
-            None if self.is_long(stretch) => {
-                while low < high {
-                    let middle = low.midpoint(high);
-                    match self.scan(middle..high, i64::MIN, Goal::First).await? {
-                        Some(found) if found.timestamp_ms < time_ms => low = found.offset + 1,
-                        _ => high = middle,
-                    }
-                }
-                start = start.max(high.saturating_sub(self.window));
             }
             None => {}
         }
@@ -181,7 +163,7 @@ impl<'a> Search<'a> {
     ) -> Result<Option<Found>, ClientError> {
         let mut best = None;
         while !range.is_empty() {
-            let needs_one = range.end - range.start == 1 || least_ms == i64::MIN;
+            let needs_one = range.end - range.start == 1;
             let read = self.read(range.start, if needs_one { 1 } else { READ_BYTES }).await?;
             for part in &read.parts {
                 for found in candidates(part, least_ms).take_while(|found| found.offset < range.end)
