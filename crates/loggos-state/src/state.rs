@@ -16,7 +16,9 @@ use loggos_protocol::kv::EXTENDED_FEATURE_LEVEL;
 use loggos_protocol::mail::{MailChange, MailCommand};
 use loggos_protocol::sparse::SparseBlock;
 use loggos_protocol::token_records::{EditCommand, TokenRecord};
-use loggos_protocol::transaction::{self, ProducerHeader, ProducerReport, Transactor};
+use loggos_protocol::transaction::{
+    self, KAFKA_PREFIX, ProducerHeader, ProducerReport, Transactor,
+};
 use loggos_protocol::{
     FenceGuard, ProducerBatch, ProducerRejection, compaction, has_block_header, spanning,
 };
@@ -133,15 +135,25 @@ impl StateMachine {
         self.mail()?.coordinator.as_ref()
     }
 
-    /// The idempotent producers that a log knows, in the order of their ids.
-    pub fn producers_of(&self, log: LogId) -> impl Iterator<Item = ProducerReport> {
-        let open = self.logs.transactions().open_in(log);
-        let open = BTreeMap::from_iter(open.map(|(first, producer)| (producer, first.0)));
-        self.producers.of_log(log).map(move |(producer, epoch, last_sequence)| ProducerReport {
-            transactor: Transactor { producer, epoch },
+    /// The idempotent producers that a log knows, and the evicted ones that still have an open
+    /// transaction in it.
+    pub fn producers_of(&self, log: LogId) -> Vec<ProducerReport> {
+        let participant = self.logs.transactions();
+        let open = participant.open_in(log).map(|(first, producer)| (producer, first.0));
+        let mut open = BTreeMap::from_iter(open);
+        let mut report = |transactor: Transactor, last_sequence| ProducerReport {
+            transactor,
             last_sequence,
-            open_from: open.get(&producer).copied(),
-        })
+            open_from: open.remove(&transactor.producer),
+        };
+        let known = self.producers.of_log(log);
+        let mut all = Vec::from_iter(known.map(|(producer, epoch, last_sequence)| {
+            report(Transactor { producer, epoch }, last_sequence)
+        }));
+        let of_kafka = participant.open().filter(|of| of.transaction.id.starts_with(KAFKA_PREFIX));
+        let evicted = of_kafka.map(|of| report(of.transaction.transactor, None));
+        all.extend(evicted.filter(|report| report.open_from.is_some()));
+        all
     }
 
     pub fn pointer(&self, name: &str) -> Option<Pointer> {

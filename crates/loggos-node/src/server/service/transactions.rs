@@ -173,7 +173,7 @@ impl Server {
                 TransactionReply::Open(self.open_transactions(token, producer, time_of_day_ms))
             }
             TransactionRequest::Producers(log) => {
-                let mut all = Vec::from_iter(machine.producers_of(visible(log)?));
+                let mut all = machine.producers_of(visible(log)?);
                 all.sort_by_key(|producer| producer.open_from.unwrap_or(u64::MAX));
                 all.truncate(PRODUCERS_LISTED_MAX);
                 TransactionReply::Producers(all)
