@@ -54,3 +54,8 @@ async fn wait_for_change(space: &KeySpace, keys: KeyRange, after: Revision) -> R
 fn folder_of(name: &[u8]) -> bytes::Bytes {
     [name, b"/"].concat().into()
 }
+
+/// Whether a key below `folder` belongs to a recipe with a longer name, as `a/b/1` does below `a/`.
+fn is_nested(folder: &[u8], key: &[u8]) -> bool {
+    key[folder.len()..].contains(&b'/')
+}

@@ -15,7 +15,7 @@ use bytes::Bytes;
 use loggos_client::kv::{
     Event, KeyRange, KeySpace, KeyValue, KvError, LeaseId, Put, Range, Revision, SortBy, Txn,
 };
-use loggos_client::recipes::{Barrier, Lease, Lock};
+use loggos_client::recipes::{Barrier, Election, Lease, Lock};
 use loggos_client::{AppendError, AppendOptions, Client, Position, ReadOptions};
 use serde_json::{Value, json};
 use tokio::runtime::Runtime;
@@ -315,5 +315,19 @@ fn barrier_neither_counts_nor_deletes_other_keys_below_its_name() {
         barrier.reset().await.unwrap();
         let left = space.range(Range::new(KeyRange::prefix("job/"))).await.unwrap().value.kvs;
         assert_eq!(Vec::from_iter(left.into_iter().map(|kv| kv.key)), ["job/config"]);
+    });
+}
+
+#[test]
+fn an_election_ignores_one_with_a_nested_name() {
+    let (cluster, runtime) = (Cluster::start(1), Runtime::new().unwrap());
+    let space = connect(&runtime, &cluster);
+    runtime.block_on(async {
+        let lease = space.grant(LeaseId::NONE, 30 * TTL).await.unwrap().value.id;
+        let [outer, inner] = ["a", "a/b"].map(|name| Election::new(&space, name));
+        let _inner = inner.campaign(lease, "inner").await.unwrap();
+        assert_eq!(outer.leader().await.unwrap().value, None);
+        let _outer = outer.campaign(lease, "outer").await.unwrap();
+        assert_eq!(outer.leader().await.unwrap().value.unwrap().value, "outer");
     });
 }

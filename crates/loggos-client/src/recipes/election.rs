@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::{Lock, folder_of, persist, wait_for_change};
+use super::{Lock, folder_of, is_nested, persist, wait_for_change};
 use crate::kv::{KeyRange, KeySpace, KeyValue, KvError, LeaseId, Range, Replied, SortBy};
 
 /// The election of one leader among the processes that campaign under a name.
@@ -31,10 +31,18 @@ impl Election {
 
     /// The leader's key, with its value. Its `create_revision` is its fencing token.
     pub async fn leader(&self) -> Result<Replied<Option<KeyValue>>, KvError> {
-        let oldest =
+        let mut oldest =
             Range { sort_by: SortBy::CreateRevision, limit: 1, ..Range::new(self.candidates()) };
-        let Replied { header, mut value } = self.space.range(oldest).await?;
-        Ok(Replied { header, value: value.kvs.pop() })
+        let folder = folder_of(&self.name);
+        loop {
+            let Replied { header, value } = self.space.range(oldest.clone()).await?;
+            let is_complete = value.kvs.is_empty() || oldest.limit == 0;
+            let leader = value.kvs.into_iter().find(|kv| !is_nested(&folder, &kv.key));
+            if leader.is_some() || is_complete {
+                return Ok(Replied { header, value: leader });
+            }
+            oldest.limit = 0;
+        }
     }
 
     /// Observes changes of the leader and of its published value.

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 
-use super::{folder_of, persist, wait_for_change};
+use super::{folder_of, is_nested, persist, wait_for_change};
 use crate::FenceToken;
 use crate::kv::{
     Compare, Delete, Field, Header, KeyRange, KeySpace, KvError, LeaseId, Put, Range, Rejection,
@@ -63,23 +63,27 @@ impl Lock {
         let created = entered.value.first_key().ok_or(Rejection::KeyNotFound)?.create_revision;
         let lock =
             Lock { space: space.clone(), key, created, written: entered.header.revision.0.into() };
-        let before = Range {
+        let mut before = Range {
             create_revision_max: Revision(lock.created.0 - 1),
             sort_by: SortBy::CreateRevision,
             is_descending: true,
             keys_only: true,
             limit: 1,
-            ..Range::new(KeyRange::prefix(folder))
+            ..Range::new(KeyRange::prefix(folder.clone()))
         };
-        let look = Txn::when(lock.is_held(), before);
         loop {
+            let look = Txn::when(lock.is_held(), before.clone());
             let found = persist(|| space.txn(look.clone())).await?;
             if !found.value.succeeded {
                 return Err(Rejection::LeaseNotFound.into());
             }
-            let Some(before) = found.value.first_key() else { return Ok(lock) };
-            wait_for_change(space, KeyRange::key(before.key.clone()), found.header.revision)
-                .await?;
+            let Some(other) = found.value.first_key() else { return Ok(lock) };
+            if is_nested(&folder, &other.key) {
+                before.create_revision_max = Revision(other.create_revision.0 - 1);
+            } else {
+                let key = KeyRange::key(other.key.clone());
+                wait_for_change(space, key, found.header.revision).await?;
+            }
         }
     }
 
