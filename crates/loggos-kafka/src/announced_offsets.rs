@@ -60,16 +60,23 @@ impl AnnouncedOffsets {
 }
 
 impl Announcement {
-    /// Waits until the offsets are due, and returns whether the transaction has them.
+    /// Waits until the offsets are due, and returns whether the transaction is known to have them.
+    /// If their coordinator has changed during the transaction, it may have only earlier ones.
     async fn is_kept(&self, app: &App) -> bool {
         sleep_until(self.due_at).await;
-        let home = app.client.of_group(app.groups.home(&self.group));
+        let group = app.groups.home(&self.group);
+        let home = app.client.of_group(group);
         let shard_log = log_name(shard_of(&self.group));
         loop {
             if let Ok(open) = home.open_in_group(Some(self.producer)).await
                 && app.groups.coordinator(&self.group).is_some()
             {
-                return open.iter().flat_map(|open| &open.logs).any(|(log, _)| *log == shard_log);
+                return open.iter().any(|open| {
+                    open.logs.iter().any(|(log, _)| *log == shard_log)
+                        && !app
+                            .brokers
+                            .has_changed_leader(group, Duration::from_millis(open.age_ms))
+                });
             }
             sleep(RETRY_PAUSE).await;
         }

@@ -110,6 +110,13 @@ impl Brokers {
         Some(leader)
     }
 
+    /// Whether a Paxos group has had another leader, or none, at some time within the last `span`.
+    pub(crate) fn has_changed_leader(&self, group: GroupId, span: Duration) -> bool {
+        let groups = self.groups.borrow();
+        let changed_at = groups.get(usize::from(group.0)).and_then(|of| of.leader_changed_at);
+        changed_at.is_some_and(|at| at.elapsed() <= span)
+    }
+
     /// Where a consumer in `rack` should read each of these Paxos groups. Leaves out the groups
     /// for which the rack makes no difference.
     pub(crate) fn sources_in(&self, rack: &str, groups: GroupSet) -> Vec<(GroupId, Source)> {

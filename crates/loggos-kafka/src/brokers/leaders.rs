@@ -37,6 +37,8 @@ pub(crate) struct GroupView {
     pub has_epochs: bool,
     /// When the gateway lost contact with the leader, if it has not found a running one since.
     pub leader_lost_at: Option<Instant>,
+    /// When the gateway last saw the leader change.
+    pub leader_changed_at: Option<Instant>,
 }
 
 impl GroupView {
@@ -63,6 +65,7 @@ impl GroupView {
             lagging: ids(&lags),
             has_epochs: status.feature_level >= FenceGuard::FEATURE_LEVEL,
             leader_lost_at: None,
+            leader_changed_at: None,
         }
     }
 
@@ -91,9 +94,13 @@ impl GroupView {
 
     /// Takes over a member's report. `None` means that no member has answered.
     pub(super) fn update(&mut self, report: Option<GroupView>) {
+        let GroupView { leader, leader_lost_at, leader_changed_at, .. } = *self;
         match report {
-            Some(report) => *self = GroupView { leader_lost_at: self.leader_lost_at, ..report },
+            Some(report) => *self = GroupView { leader_lost_at, leader_changed_at, ..report },
             None => self.leader = None,
+        }
+        if self.leader != leader {
+            self.leader_changed_at = Some(Instant::now());
         }
         if self.has_running_leader() {
             self.leader_lost_at = None;

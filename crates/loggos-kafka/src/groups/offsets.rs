@@ -62,9 +62,18 @@ pub(super) fn check_room(
     }
 }
 
+/// Deletes offsets, including those that an open transaction would bring.
 pub(super) fn delete(committed: &mut Offsets, unwanted: Partitions, step: &mut Step) {
+    let mut present = committed.pending.partitions();
+    present.retain(|topic, indexes| {
+        indexes.retain(|index| unwanted.get(topic).is_some_and(|of| of.contains(index)));
+        !indexes.is_empty()
+    });
     for (topic, offsets) in committed.select(unwanted) {
-        let partitions = Vec::from_iter(offsets.partitions.into_keys());
+        present.entry(topic).or_default().extend(offsets.partitions.into_keys());
+    }
+    for (topic, partitions) in present {
+        let partitions = Vec::from_iter(partitions);
         committed.remove(&topic, &partitions);
         for chunk in partitions.chunks(RECORD_OFFSETS_MAX) {
             step.write(Change::OffsetsRemoved { topic: topic.clone(), partitions: chunk.into() });

@@ -431,6 +431,34 @@ fn a_producer_is_disconnected_only_if_its_announced_offsets_do_not_arrive() {
 }
 
 #[test]
+fn a_producer_is_disconnected_if_later_offsets_do_not_reach_a_new_coordinator() {
+    let (mut cluster, broker) = start();
+    let mut producer = Producer::start(&broker, false);
+    producer.send_offset(10).unwrap();
+    cluster.kill_node(0);
+    cluster.start_node_with(0, &["--kafka", &broker]);
+    assert_eq!(stable_offset(&broker), Err(Code::UnstableOffsetCommit.into()));
+    producer.kafka = Kafka::connect(&broker);
+    retried(|| checked(&mut producer.ask(25, 3, |out| out.string(GROUP)))).unwrap();
+    assert!(producer.kafka.receive().is_none());
+}
+
+#[test]
+fn a_deleted_offset_does_not_return_when_its_transaction_commits() {
+    let (_cluster, broker) = start();
+    let mut producer = Producer::start(&broker, true);
+    producer.send_offset(10).unwrap();
+    let mut response = Kafka::connect(&broker).call(47, 0, |out| {
+        out.string(GROUP);
+        out.array(["t"], Writer::string);
+        out.array([0], Writer::i32);
+    });
+    assert_eq!(response.i16(), Ok(0));
+    producer.end(true).unwrap();
+    assert_eq!(settled_offset(&broker), -1);
+}
+
+#[test]
 fn a_backup_has_pending_offsets_only_once_they_have_committed() {
     let (cluster, broker) = start();
     let set = cluster.dir.path().join("set").display().to_string();
