@@ -17,6 +17,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use loggos_base::{Checksum, LogId};
 use loggos_client::LogStatus;
+use loggos_protocol::cut::Deletions;
 use loggos_protocol::internal_logs::RESTORE_MARKER;
 use loggos_protocol::tier::LocalRetention;
 use serde::de::DeserializeOwned;
@@ -95,15 +96,6 @@ pub struct Point {
     pub(crate) deletions: Option<Deletions>,
 }
 
-/// Reveals the logs and key spaces that came and went between two points.
-#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
-pub(crate) struct Deletions {
-    /// How many logs the cluster had ever deleted.
-    pub logs: u64,
-    /// Changes whenever a key space is removed.
-    pub key_spaces: u64,
-}
-
 /// Cluster state that the point does not include.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) struct LeftOut {
@@ -149,6 +141,12 @@ fn name_of(number: usize) -> String {
 }
 
 impl Point {
+    /// The time up to which the point has every write. Without a cut by the nodes, that is when the
+    /// copy began.
+    pub(crate) fn whole_ms(&self) -> u64 {
+        if self.deletions.is_some() { self.ended_ms } else { self.began_ms }
+    }
+
     pub fn record_objects(&self) -> impl Iterator<Item = &Object> {
         self.tiered.iter().map(|tiered| &tiered.object).chain(&self.objects)
     }

@@ -18,7 +18,7 @@ use super::history::{check_history, find_reverted};
 use super::keys::{SavedSpaces, list_spaces, save_spaces};
 use super::object::{OBJECT_BYTES, Object};
 use super::point::{
-    Deletions, FORMAT_OF_LOGS, FORMAT_WITH_BATCHES, FORMAT_WITH_GAPS, FORMAT_WITH_KEYS,
+    FORMAT_OF_LOGS, FORMAT_WITH_BATCHES, FORMAT_WITH_GAPS, FORMAT_WITH_KEYS,
     FORMAT_WITH_LARGE_VALUES, FORMAT_WITH_TIERED, FORMAT_WITH_TRANSACTIONS_OR_RULES, LeftOut,
     Point, load_points,
 };
@@ -164,8 +164,7 @@ pub fn take_point(
     (point.logs, point.tiered) = (logs, tier_copy.objects);
     (point.key_spaces, point.is_cut) = (spaces, is_cut);
     point.compacted.finish(&numbers);
-    point.deletions =
-        copier.cut().map(|cut| Deletions { logs: cut.deleted_logs, key_spaces: cut.removal_mark });
+    point.deletions = copier.cut().map(|cut| cut.deletions);
     let cut_ms = copier.cut().map(|cut| cut.taken_ms).filter(|_| is_cut);
     point.transactions.are_used = copier.has_transactions();
     if let Some(cut) = copier.cut().filter(|_| copier.has_transactions()) {

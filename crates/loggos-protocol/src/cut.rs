@@ -94,15 +94,29 @@ pub struct Undelivered {
     pub number: u64,
 }
 
+/// Reveals the logs and key spaces that came and went between two cuts.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Deletions {
+    /// How many logs have ever been deleted.
+    pub logs: u64,
+    /// Changes whenever a key space is removed.
+    pub key_spaces: u64,
+}
+
+impl Deletions {
+    /// Adds those of another group.
+    pub fn add(&mut self, other: Deletions) {
+        self.logs += other.logs;
+        self.key_spaces = self.key_spaces.wrapping_add(other.key_spaces);
+    }
+}
+
 /// A group's snapshot, or a part of each of its lists.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CutPage {
     pub slot: u64,
     pub has_transactions: bool,
-    /// How many logs the group has ever deleted.
-    pub deleted_logs: u64,
-    /// Changes whenever a key space is removed.
-    pub removal_mark: u64,
+    pub deletions: Deletions,
     /// If `committed` lacks some of the commits that were asked for, the time of the last of those.
     pub forgotten_ms: Option<u64>,
     pub logs: Vec<LogStatus>,

@@ -338,6 +338,11 @@ impl KeySpaces {
         self.with_space(space, |of| reply(applied, of.revision(), of.query(query, self.clock)))
     }
 
+    /// Whether any key space has a key.
+    pub fn has_keys(&self) -> bool {
+        self.spaces.values().any(|space| space.status().keys > 0)
+    }
+
     /// A number that changes whenever a key space that was written to is removed.
     pub fn removal_mark(&self) -> u64 {
         let removed = self.spaces.values().filter(|space| space.is_removed());

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use loggos_client::LogStatus;
 use loggos_client::compaction::CompactionSettings;
 use loggos_client::kv::DEFAULT_SPACE;
+use loggos_protocol::cut::Deletions;
 use loggos_protocol::internal_logs::{S2_CATALOG, is_internal, needs_snapshot};
 
 use super::current_tokens::CurrentTokens;
@@ -14,7 +15,7 @@ use super::plan::{Contents, RestorePlan, Source};
 use super::retention::most_generous;
 use crate::error::BackupError;
 use crate::keys::SavedSpace;
-use crate::point::{Deletions, Point};
+use crate::point::Point;
 use crate::reader::{GroupReader, ValidObjects, valid_objects};
 use crate::runs::RunSource;
 use crate::store::Store;
@@ -272,10 +273,7 @@ impl<'a> Selection<'a> {
 
     /// Whether the set ends before the target time.
     pub fn is_too_late(&self) -> bool {
-        // Without a cut by the nodes, a point is dated by the end of its copy.
-        let Point { deletions, began_ms, ended_ms, .. } = *self.newest;
-        let whole_ms = if deletions.is_some() { ended_ms } else { began_ms };
-        self.until_ms.is_some_and(|until_ms| whole_ms < until_ms)
+        self.until_ms.is_some_and(|until_ms| self.newest.whole_ms() < until_ms)
     }
 
     /// The point to be restored, if it may have a write without an earlier one.

@@ -7,7 +7,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, UNIX_EPOCH};
 
-use loggos_protocol::cut::{CutPage, CutReply, CutRequest, HOLD_MAX, Take, Undelivered, Written};
+use loggos_protocol::cut::{
+    CutPage, CutReply, CutRequest, Deletions, HOLD_MAX, Take, Undelivered, Written,
+};
 use loggos_protocol::transaction::{self, TransactionReply, TransactionRequest};
 use tokio::time::{sleep, timeout};
 
@@ -32,10 +34,8 @@ pub struct Cut {
     pub committed: Vec<Written>,
     /// If the nodes have forgotten some of those, the time by which all such had committed.
     pub forgotten_ms: Option<u64>,
-    /// How many logs the cluster has ever deleted.
-    pub deleted_logs: u64,
-    /// Changes whenever a key space is removed.
-    pub removal_mark: u64,
+    /// What the cluster has ever deleted.
+    pub deletions: Deletions,
     /// This host's time just before the cut, which has every write that was acknowledged by then.
     pub taken_ms: u64,
 }
@@ -120,7 +120,7 @@ async fn read_pages(client: Client, cut: u64) -> Result<Option<CutPage>, ClientE
         all.undelivered.extend(page.undelivered);
         (all.slot, all.forgotten_ms) = (page.slot, page.forgotten_ms);
         (all.has_transactions, all.is_last) = (page.has_transactions, page.is_last);
-        (all.deleted_logs, all.removal_mark) = (page.deleted_logs, page.removal_mark);
+        all.deletions = page.deletions;
         number += 1;
     }
     Ok(Some(all))
@@ -152,8 +152,7 @@ fn combine(
             }
         }
         cut.slots.insert(group.0, snapshot.slot);
-        cut.deleted_logs += snapshot.deleted_logs;
-        cut.removal_mark = cut.removal_mark.wrapping_add(snapshot.removal_mark);
+        cut.deletions.add(snapshot.deletions);
         cut.committed.extend(snapshot.committed);
         cut.forgotten_ms = cut.forgotten_ms.max(snapshot.forgotten_ms);
         listings.insert(group, listing);

@@ -24,7 +24,7 @@ impl Commits {
     ) -> Option<CommitNotes> {
         // Even a group without transactions must show until when it had none.
         let has_transactions = at.machine.coordinator().is_some();
-        let has_keys = at.machine.keys().bytes() > 0;
+        let has_keys = at.machine.keys().has_keys();
         if !has_transactions && !has_keys && at.groups_in_head().0 == 1 {
             return None;
         }

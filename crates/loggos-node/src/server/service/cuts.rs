@@ -4,7 +4,9 @@ use std::time::Duration;
 
 use loggos_base::{Action, Instant, LogId, Slot, Token};
 use loggos_io::Io;
-use loggos_protocol::cut::{CutPage, CutReply, CutRequest, Take, Tenure, Undelivered, Written};
+use loggos_protocol::cut::{
+    CutPage, CutReply, CutRequest, Deletions, Take, Tenure, Undelivered, Written,
+};
 use loggos_protocol::kv::Encoded;
 use loggos_protocol::transaction::{TransactionMessage, TransactionReply, TransactionRequest};
 
@@ -136,8 +138,10 @@ impl Server {
         let listing = CutPage {
             slot,
             has_transactions: machine.coordinator().is_some(),
-            deleted_logs: machine.logs().deleted_count(),
-            removal_mark: machine.keys().removal_mark(),
+            deletions: Deletions {
+                logs: machine.logs().deleted_count(),
+                key_spaces: machine.keys().removal_mark(),
+            },
             forgotten_ms,
             logs,
             undecided: undecided.map(for_client).collect(),
