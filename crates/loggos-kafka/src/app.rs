@@ -10,6 +10,7 @@ use tokio::sync::{Notify, OnceCell};
 use tokio::time::sleep;
 
 use crate::accounts::Accounts;
+use crate::api::EarlyGaps;
 use crate::brokers::Brokers;
 use crate::groups::Groups;
 use crate::options::KafkaOptions;
@@ -34,6 +35,7 @@ pub(crate) struct App {
     pub(crate) own_replicas: Arc<OwnReplicas>,
     pub(crate) tails: Tails,
     pub(crate) time_bounds: TimeBounds,
+    pub(crate) early_gaps: EarlyGaps,
     pub(crate) outcome_waits: OutcomeWaits,
     pub(crate) pauses: Arc<ProcessPauses>,
     /// Notified when a client is turned away because there are too many connections.
@@ -64,6 +66,7 @@ impl App {
             pauses: ProcessPauses::start(),
             crowded: Notify::new(),
             time_bounds: TimeBounds::default(),
+            early_gaps: EarlyGaps::default(),
             outcome_waits: OutcomeWaits::default(),
             may_compress: AtomicBool::new(false),
             has_producers: OnceCell::new(),

@@ -97,7 +97,8 @@ fn a_restore_ends_the_epoch_and_the_memberships_of_its_backup() {
     seen.assert_diverged(&brokers[0], 10, 25);
     member.kafka = Consumer::at_coordinator(&brokers, "g").0.kafka;
     assert_eq!(member.commit("t", 20, ""), Err(Code::UnknownMemberId.into()));
-    let (mut outsider, _) = Consumer::at_coordinator(&brokers, "g");
+    // This connection has not read the group.
+    let mut outsider = Consumer::new(Kafka::connect(&brokers[0]), "g");
     // Like aiokafka after it has left its group, and then like a tool.
     assert_eq!(outsider.commit("t", 20, ""), Err(Code::UnknownMemberId.into()));
     assert_eq!(outsider.fetch("t"), Ok((5, String::new())));

@@ -28,7 +28,7 @@ fn checked(response: &mut Reader) -> Result<(), i16> {
 }
 
 impl Consumer {
-    fn new(kafka: Kafka, group: &'static str) -> Consumer {
+    pub(super) fn new(kafka: Kafka, group: &'static str) -> Consumer {
         Consumer { kafka, group, generation: -1, member: String::new() }
     }
 

@@ -94,6 +94,20 @@ fn a_gap_behind_a_temporary_failure_is_not_reported() {
 }
 
 #[test]
+fn a_batch_that_overtakes_a_retry_on_a_new_connection_is_retried() {
+    let (_cluster, brokers) = start(1, &[]);
+    Kafka::connect(&brokers[0]).create_topic("t", 1);
+    let send = |first_sequence| {
+        let producer = ProducerBatch { producer: 9, epoch: 0, first_sequence };
+        Kafka::connect(&brokers[0]).produce("t", 0, &batch(Some(producer), &[record(b"x")]))
+    };
+    let [retry, gap] =
+        [Code::NotLeaderOrFollower, Code::OutOfOrderSequenceNumber].map(|code| Err(code.into()));
+    assert_eq!([0, 2, 1, 2].map(send), [Ok(0), retry, Ok(1), Ok(2)]);
+    assert_eq!([4, 4].map(send), [retry, gap], "a gap that persists is real");
+}
+
+#[test]
 fn a_full_response_hides_no_partition() {
     let (_cluster, brokers) = start(1, &[]);
     let mut kafka = Kafka::connect(&brokers[0]);

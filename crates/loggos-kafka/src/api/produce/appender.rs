@@ -267,6 +267,12 @@ impl Appender<'_> {
             // sequence numbers.
             if let Some(verdict) = verdict {
                 use ProduceError::{AlreadyAppended, SequenceGap, StaleEpoch};
+                if matches!(outcome, Err(SequenceGap))
+                    && producer.is_some_and(|of| app.early_gaps.is_new(log, of.batch))
+                {
+                    let why = "the batch may have overtaken the retry of an earlier one";
+                    return Err(Code::NotLeaderOrFollower.because(why));
+                }
                 verdict.send_replace(matches!(
                     outcome,
                     Ok(_) | Err(AlreadyAppended | SequenceGap | StaleEpoch)
