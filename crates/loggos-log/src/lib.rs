@@ -228,8 +228,18 @@ impl Log {
         recovery::replay::visit_layouts(storage, &mut self.shared, self.reader.footers_mut(), visit)
     }
 
-    /// Called when the replay hits `damage` on a node that has peers. The node continues as if its
-    /// log had been truncated there: it loses its vote, and learns the remaining slots again.
+    /// The ballot and the value's checksum of a slot that the replay has found damaged, if its
+    /// header can be read.
+    pub fn identify_value<S: Storage>(
+        &mut self,
+        storage: &mut S,
+        slot: Slot,
+    ) -> Option<(Ballot, loggos_base::Checksum)> {
+        recovery::replay::identify_value(storage, &mut self.shared, self.reader.footers_mut(), slot)
+    }
+
+    /// Called when the replay hits `damage` after `loggos recover`. The node continues as if its
+    /// log had been truncated there, and learns the remaining slots again if a survivor has them.
     /// Returns the truncation record once it is durable.
     ///
     /// No entry is removed, because peers may have lost their copies too. Any new entry for those
@@ -434,15 +444,28 @@ impl Log {
         self.capacity().fits(BLOCK_SIZE, 0).then_some(since + after)
     }
 
+    /// Appends a sync entry now, if it fits. Once that is durable, a restart knows that the applied
+    /// slots are chosen.
+    pub fn record_applied(&mut self) -> Option<AppendId> {
+        self.capacity().fits(BLOCK_SIZE, 0).then(|| {
+            let id = self.writer.next_append_id();
+            self.push_sync_entry(Some(id));
+            id
+        })
+    }
+
     /// Appends a sync entry if it is due.
     fn append_sync_entry(&mut self, now: Instant) {
         self.writer.note_first_turn(now);
-        if self.sync_entry_deadline().is_none_or(|due| due > now) {
-            return;
+        if self.sync_entry_deadline().is_some_and(|due| due <= now) {
+            self.push_sync_entry(None);
         }
+    }
+
+    fn push_sync_entry(&mut self, id: Option<AppendId>) {
         let location = self.next_location(BLOCK_SIZE, 0);
         self.shared.index.push(Slot::NONE, Ballot::NONE, 0, 0);
-        self.writer.append_sync_entry(self.shared.index.applied(), location);
+        self.writer.append_sync_entry(id, self.shared.index.applied(), location);
     }
 
     /// When [`Log::submit`] must be called next, even if no I/O completes.

@@ -188,6 +188,9 @@ pub struct LogOptions {
     /// No peer votes. The end of this log may then be the only copy of acknowledged records, and no
     /// leader could give this replica its vote back, so startup truncates no damage.
     pub has_only_learners: bool,
+    /// Whether a damaged entry of a chosen slot can be fetched again. That is uncertain after
+    /// `loggos recover`, so startup then truncates the log at such an entry.
+    pub peers_have_chosen_slots: bool,
     /// Where buffers come from.
     pub pool: BlockPool,
 }
@@ -223,6 +226,7 @@ impl LogOptions {
             scrub_interval: None,
             has_peers: false,
             has_only_learners: false,
+            peers_have_chosen_slots: true,
             pool,
         }
     }

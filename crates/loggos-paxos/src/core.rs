@@ -79,6 +79,7 @@ impl<V: Value> Core<V> {
             Input::Propose(value) => self.propose(value, effects),
             Input::Read { id, lease } => self.replica.read(id, lease, effects),
             Input::Persisted(id) => self.persisted(id, effects),
+            Input::Reread { slot, ballot, value } => self.relearn(slot, ballot, value, effects),
             Input::TruncationRecordRemoved => self.replica.truncation_record_removed(),
             Input::TransferTo(to) => match &mut self.role {
                 RoleState::Leading(leading) => leading.transfer_to(to, &mut self.replica, effects),
@@ -182,6 +183,12 @@ impl<V: Value> Core<V> {
             }
             Message::Fetch { first, last } => self.replica.on_fetch(from, first, last, fx),
             Message::Learn { slot, ballot, value } => self.on_learn(peer, slot, ballot, value, fx),
+            Message::AcceptedValue { slot, value, .. }
+                if let Some(relearning) = self.replica.relearning
+                    && let Some(ballot) = relearning.recognize(slot, value.checksum()) =>
+            {
+                self.relearn(slot, ballot, value, fx)
+            }
             Message::AcceptedValue { ballot, slot, accepted, value } => {
                 let accepted = (accepted, value);
                 self.as_candidate(fx, |candidacy, replica, fx| {
@@ -423,6 +430,12 @@ impl<V: Value> Core<V> {
     /// from its log because of damage.
     pub fn has_vote(&self) -> bool {
         self.replica.has_vote()
+    }
+
+    /// The next slot, if it is chosen but startup could not replay it. If its entry is intact, the
+    /// caller should pass it in an [`Input::Reread`].
+    pub fn unreplayed_slot(&self) -> Option<Slot> {
+        self.replica.unreplayed_slot()
     }
 
     /// Why startup truncated the local log, if the removed entries have not been repaired yet.

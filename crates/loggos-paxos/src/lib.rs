@@ -47,6 +47,7 @@ mod testkit;
 
 pub use self::core::Core;
 pub use durability::disk_room::DiskRoom;
+pub use durability::relearning::Unreplayed;
 pub use interface::batch_value::membership_of;
 pub use interface::config::Config;
 pub use interface::config::{ACCEPT_AHEAD_SLOTS_LIMIT, ConfigError};

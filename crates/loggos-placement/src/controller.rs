@@ -14,7 +14,7 @@ use std::time::Duration;
 use loggos_client::{Client, ClientError, GroupId, NodeId, ReadLevel};
 use loggos_protocol::placement::{
     ClusterMap, GroupPlacement, GroupStage, GroupState, LocalReplica, Move, MoveReason, NodeReport,
-    NodeState, ReplicaCondition,
+    NodeState, ReplicaCondition, ReplicaProgress,
 };
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -239,13 +239,17 @@ impl Controller {
             Some(replica) if replica.condition == ReplicaCondition::Opening => false,
             _ => self.timers.replica_silence(group, of.id) >= repair_after,
         });
+        let has_hung =
+            |of: &&ReplicaProgress| self.timers.disk_silence(group, of.id) >= repair_after;
+        let learner = state.members.iter().find(|member| !member.votes);
         GroupFacts {
+            hung: state.members.iter().filter(has_hung).map(|member| member.node).collect(),
             next_id: state.next_id,
             bytes: state.bytes,
             segment_bytes: state.segment_bytes,
             lost: lost.map(|member| member.node).collect(),
             is_whole: silent().next().is_none(),
-            learner: state.members.iter().find(|member| !member.votes).map(|member| member.node),
+            learner: learner.filter(|_| !mover::lacks_whole_quorum(state)).map(|of| of.node),
         }
     }
 
@@ -260,6 +264,10 @@ impl Controller {
         for member in &state.members {
             if member.is_refused && self.reports.contains_key(&member.node) {
                 self.timers.await_replica(group, member.id);
+            }
+            if member.is_hung && member.answers {
+                self.timers.await_disk(group, member.id);
+                self.timers.avoid(member.node);
             }
         }
         let placement = &mut map.groups[index];
@@ -289,7 +297,8 @@ impl Controller {
         let report = plan.to.and_then(|node| self.reports.get(&node));
         let has_space = report.is_none_or(|report| report.free_bytes > 2 * state.segment_bytes);
         let is_refused = self.movers[usize::from(group.0)].1.borrow().refusal.is_some();
-        let is_copying = has_space && !is_refused && newcomer.is_some_and(|of| of.answers);
+        let is_copying =
+            has_space && !is_refused && newcomer.is_some_and(|of| of.handicap().is_none());
         // Wait longer for a node that may only be restarting.
         let limit =
             Duration::from_millis(if is_refused { 0 } else { self.map.settings.repair_after_ms });

@@ -41,9 +41,11 @@ pub(crate) struct GroupFacts {
     pub segment_bytes: u64,
     /// The running nodes whose replica is lost.
     pub lost: Vec<NodeId>,
+    /// The running nodes whose disk has long stopped completing the replica's operations.
+    pub hung: Vec<NodeId>,
     /// Whether every member answers the leader.
     pub is_whole: bool,
-    /// The node of a member without a vote.
+    /// The node of a member without a vote, unless the group may still need its copy.
     pub learner: Option<NodeId>,
 }
 
@@ -164,6 +166,11 @@ fn required_move(layout: &Layout<'_>, group: usize) -> Result<Option<Proposal>, 
     }
     if let gone @ Some(_) = find(&|node| layout.is_gone(node)) {
         return replace(gone, MoveReason::Repair);
+    }
+    if let hung @ Some(_) = find(&|node| layout.is_hung(group, node))
+        && let Ok(replacement) = replace(hung, MoveReason::Repair)
+    {
+        return Ok(replacement);
     }
     if voters.len() < wanted {
         return replace(None, MoveReason::Repair);

@@ -18,6 +18,7 @@ mod operator;
 mod plan;
 mod process;
 mod script;
+mod second_fault;
 mod settling;
 mod workload;
 mod world;

@@ -268,7 +268,11 @@ fn quorum_steps(group: &GroupStatus) -> Vec<String> {
             None if voting + to_start.len() < *majority => {
                 format!("repair node {nodes}: see votes-lost in docs/failure-modes.md")
             }
-            _ => format!("node {nodes} will vote again once it has caught up"),
+            None => format!(
+                "node {nodes} needs the others to vote again: if they are lost, see votes-lost in \
+                 docs/failure-modes.md"
+            ),
+            Some(_) => format!("node {nodes} will vote again once it has caught up"),
         });
     }
     steps
@@ -547,8 +551,8 @@ mod tests {
         );
         assert_eq!(
             line(&[2], &[3], None),
-            "quorum votes-lost: 1 of 3 votes, appends wait; start node 3; node 2 \
-             will vote again once it has caught up"
+            "quorum votes-lost: 1 of 3 votes, appends wait; start node 3; node 2 needs the others \
+             to vote again: if they are lost, see votes-lost in docs/failure-modes.md"
         );
         assert_eq!(
             line(&[2, 3], &[], None),

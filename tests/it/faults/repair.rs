@@ -61,7 +61,8 @@ fn damage_that_a_start_meets_is_repaired() {
     let mut cluster = Cluster::start_with(3, &["--segment-bytes", &size], &[]);
     append(&cluster, 0..15);
     cluster.wait_until_equal();
-    for (index, segment, warning) in [(0, 2, "has no vote until"), (1, 4, "found a damaged entry")]
+    for (index, segment, warning) in
+        [(0, 2, "a chosen slot is damaged"), (1, 4, "found a damaged entry")]
     {
         if index == 0 {
             cluster.kill_node(index);
@@ -78,6 +79,26 @@ fn damage_that_a_start_meets_is_repaired() {
         });
         assert!(cluster.nodes[index].log().contains(warning), "{}", cluster.nodes[index].log());
         check_records(&cluster, index, 0..15);
+    }
+}
+
+#[test]
+fn damaged_chosen_slot_beside_a_lost_host_needs_no_operator() {
+    let size = SEGMENT_BYTES.to_string();
+    let mut cluster = Cluster::start_with(3, &["--segment-bytes", &size], &[]);
+    append(&cluster, 0..3);
+    cluster.store_chosen_watermark();
+    (0..3).for_each(|index| cluster.kill_node(index));
+    // Neither survivor has every record.
+    for (index, record) in [(0, 0), (1, 1)] {
+        flip_record(&cluster.nodes[index].data, record);
+        cluster.start_node(index);
+    }
+    append(&cluster, 3..4);
+    for index in 0..2 {
+        cluster.nodes[index].wait_for_log("the damaged slots have been learnt again");
+        wait_for("it has everything", || cluster.nodes[index].status().filter(|of| of.tail == 4));
+        check_records(&cluster, index, 0..4);
     }
 }
 

@@ -14,10 +14,11 @@
 //! Where the chain ends (`scan.rs` classifies that) the log may have to be truncated:
 //!
 //! - A torn tail was never acknowledged: the node keeps its vote.
-//! - Damage above the checkpoints, of a node that has peers: the truncated entries may have been
-//!   acknowledged. The node starts without a vote until it has recovered them (`truncation.rs`).
-//!   Sealed segments after the damage are truncated too. A member that catches up seals its
-//!   segments out of order, so that is an ordinary place for damage.
+//! - Damage that provably loses nothing is skipped instead (`skipping.rs`).
+//! - Other damage above the checkpoints, of a node that has peers: the truncated entries may have
+//!   been acknowledged. The node starts without a vote until it has recovered them
+//!   (`truncation.rs`). Sealed segments after the damage are truncated too. A member that catches
+//!   up seals its segments out of order, so that is an ordinary place for damage.
 //! - Any other damage prevents startup ([`LogError::Corrupt`]): below a checkpoint, in the promise
 //!   file, or anywhere in a single-node cluster.
 //!
@@ -42,6 +43,7 @@ mod by_footer;
 mod by_outline;
 mod checkpoints;
 mod segments;
+mod skipping;
 mod summaries;
 
 use std::collections::VecDeque;
@@ -95,6 +97,7 @@ use crate::write::writer::Writer;
 pub(crate) use checkpoints::RestoreState;
 use checkpoints::{Checkpoints, IndexBuilder, RestoredCheckpoint};
 use segments::{FoundEntry, FoundSegment};
+use skipping::Skipping;
 use summaries::FoundSummaries;
 
 /// How many of the last segments stay open after their flush. Others are opened again if they are
@@ -129,6 +132,13 @@ struct Verdict {
     record: Option<TruncationRecord>,
 }
 
+impl Verdict {
+    /// Whether acknowledged entries may be truncated.
+    fn may_lose(&self) -> bool {
+        self.record.as_ref().is_some_and(|record| record.kind == TruncationKind::Damaged)
+    }
+}
+
 struct Recovery<'a> {
     storage: &'a mut dyn Storage,
     folder: &'a str,
@@ -151,6 +161,7 @@ struct Recovery<'a> {
     /// The last sequence and slot at which a scan may skip a damaged value; see
     /// [`SegmentReader::repairable`].
     repairable: (u64, Slot),
+    skipping: Skipping,
     repairs: Repairs,
 }
 
@@ -193,14 +204,23 @@ fn open_skipping(
     let promise = promise::read(storage, folder, &options)?;
     let (start, flag_durable) =
         (promise.record.start, flag.as_ref().map_or(0, |flag| flag.durable));
-    let mut recovery =
-        Recovery::new(storage, folder, &options, &names, start, &checkpoints, flag_durable)?;
-    recovery.list_segments(&names)?;
-    let skipped =
-        if may_skip { recovery.load_from_outlines(checkpoints.reach().1)? } else { Slot::NONE };
-    recovery.open_segments()?;
-    let end = recovery.scan()?;
-    let verdict = recovery.classify_end(&end, &checkpoints)?;
+    let mut skipping = Skipping::default();
+    let (mut recovery, skipped, verdict) = loop {
+        let mut recovery =
+            Recovery::new(storage, folder, &options, &names, start, &checkpoints, flag_durable)?;
+        recovery.skipping = skipping;
+        recovery.list_segments(&names)?;
+        let skipped =
+            if may_skip { recovery.load_from_outlines(checkpoints.reach().1)? } else { Slot::NONE };
+        recovery.open_segments()?;
+        let end = recovery.scan()?;
+        let verdict = recovery.classify_end(&end, &checkpoints);
+        let Some(next) = recovery.next_skipping(&verdict) else {
+            break (recovery, skipped, verdict?);
+        };
+        recovery.files.iter().flatten().for_each(|file| recovery.storage.close(*file));
+        skipping = next;
+    };
 
     let repaired = recovery.repair_files(promise, verdict, &names)?;
     let state = recovery.load_state(&mut checkpoints, restore.as_deref_mut(), skipped)?;
@@ -268,6 +288,7 @@ impl<'a> Recovery<'a> {
             torn_bytes: 0,
             flag_durable,
             repairable: if options.has_peers { checkpoints.reach() } else { (0, Slot::NONE) },
+            skipping: Skipping::default(),
             repairs: Repairs::default(),
         })
     }
@@ -281,7 +302,7 @@ impl<'a> Recovery<'a> {
     ) -> Result<RepairedFiles, LogError> {
         // Count the loss in the promise file before truncating, so that peers that remember a
         // longer log can tell why this one is shorter.
-        let loses = verdict.record.as_ref().is_some_and(|r| r.kind == TruncationKind::Damaged);
+        let loses = verdict.may_lose();
         let promise_file = found.file;
         let (promise, promise_repaired) =
             found.repair(self.storage, self.options, self.ballot_max, loses)?;
@@ -432,7 +453,7 @@ impl Recovery<'_> {
         let length = self.options.segment_bytes;
         let mut reader = SegmentReader::new(file, self.name(number), length, &self.options.pool);
         reader.unread_is_damage = self.options.has_peers;
-        reader.repairable = self.repairable;
+        (reader.repairable, reader.skips_below) = (self.repairable, self.skipping.below());
         Ok(reader)
     }
 
@@ -612,9 +633,11 @@ impl Recovery<'_> {
         let until = next.map_or(u64::MAX, |header| header.first_sequence);
         let chain = &mut self.chain;
         let mut end = scan_entries(reader, self.storage, location, from, until, chain, &mut visit)?;
-        for slot in reader.damaged.drain(..) {
+        for skipped in reader.damaged.drain(..) {
+            let slot = skipped.slot;
             warn!(file = reader.name, slot = slot.map(|slot| slot.0), "found a damaged entry");
             self.repairs.note_damaged(slot);
+            self.skipping.note(skipped);
         }
         let damage = match footer {
             FoundFooter::None => None,

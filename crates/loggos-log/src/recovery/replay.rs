@@ -3,13 +3,15 @@
 
 use std::rc::Rc;
 
+use loggos_base::limits::BLOCK_SIZE;
 use loggos_base::sectors::entry_size;
-use loggos_base::{Ballot, Batch, Slot, SlotLayout};
+use loggos_base::{Ballot, Batch, Checksum, Slot, SlotLayout};
 use loggos_io::{FileOptions, Storage};
 use tracing::info;
 
 use super::scan::{FoundFooter, SegmentReader, read_footer};
 use crate::error::{Damage, LogError};
+use crate::format::headers::EntryHeader;
 use crate::format::slot_layouts::{describe, fits};
 use crate::format::summary_file::FOOTER_FLAG_FILE;
 use crate::index::entry::IndexEntry;
@@ -64,6 +66,20 @@ impl StartupReplay {
         }
         Ok(())
     }
+}
+
+/// The ballot and the value's checksum in the header of a slot's entry, if that can be read.
+pub(crate) fn identify_value(
+    storage: &mut dyn Storage,
+    shared: &mut Shared,
+    footers: &mut FooterCache,
+    slot: Slot,
+) -> Option<(Ballot, Checksum)> {
+    let (through, reader, opened) = (slot, None, false);
+    let mut replay = Replay { storage, shared, footers, through, reader, opened, bytes: 0 };
+    let header = replay.read_header(slot);
+    replay.close();
+    header.map(|header| (header.ballot, header.value_checksum))
 }
 
 /// Hands `visit` the layout of every applied entry, from memory or from the footers. If a footer
@@ -185,6 +201,17 @@ impl Replay<'_> {
             self.shared.index.set_layout(slot, layout);
         }
         Ok(())
+    }
+
+    fn read_header(&mut self, slot: Slot) -> Option<EntryHeader> {
+        let LocatedEntry { segment, entry } = self.locate(slot).ok()?;
+        let (location, offset) = (self.shared.location(segment), u64::from(entry.offset));
+        self.open(segment).ok()?;
+        let block = self.reader.as_mut()?.1.at(self.storage, offset, BLOCK_SIZE).ok()?;
+        let (header, _) =
+            EntryHeader::decode(block).ok().or_else(|| EntryHeader::decode_flipped(block))?;
+        let is_listed = (header.slot, header.ballot) == (slot, entry.ballot);
+        (is_listed && header.check_at(&location, offset).is_ok()).then_some(header)
     }
 
     fn locate(&mut self, slot: Slot) -> Result<LocatedEntry, LogError> {

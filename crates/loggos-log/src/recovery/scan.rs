@@ -58,12 +58,25 @@ pub(crate) struct SegmentReader {
     /// The last sequence and slot that a checkpoint covers, if the node has peers. Up to there, a
     /// damaged value or a flipped header bit is repairable and does not end the chain.
     pub repairable: (u64, Slot),
-    /// The slots of the repairable entries that a scan has skipped; `None` for a sync entry.
-    pub damaged: Vec<Option<Slot>>,
+    /// Such damage to any entry below this sequence is skipped too. The caller must then prove that
+    /// nothing is lost.
+    pub skips_below: u64,
+    /// The damaged entries that a scan has skipped.
+    pub damaged: Vec<SkippedEntry>,
     pool: BlockPool,
     buffer: BlockBuf,
     start: u64,
     filled: usize,
+}
+
+/// A damaged entry whose header could still be read.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct SkippedEntry {
+    pub sequence: u64,
+    /// `None` for a sync entry.
+    pub slot: Option<Slot>,
+    /// Whether a checkpoint covers it, so that no replay needs it.
+    pub is_covered: bool,
 }
 
 impl SegmentReader {
@@ -80,6 +93,7 @@ impl SegmentReader {
             read_ahead,
             unread_is_damage,
             repairable: (0, Slot::NONE),
+            skips_below: 0,
             damaged: Vec::new(),
             pool: pool.clone(),
             buffer,
@@ -229,7 +243,7 @@ pub(crate) fn scan_entries(
     let mut offset = from;
     let unread_is_damage = reader.unread_is_damage;
     let (old, (sequence_max, slot_max)) = (reader.old_sectors(storage)?, reader.repairable);
-    let (mut count, mut room) = (0, 0);
+    let (mut count, mut room, skips_below) = (0, 0, reader.skips_below);
     let is_whole = from == BLOCK_SIZE as u64;
     loop {
         let end = |slot, why: String, kind| Ok(ChainEnd { offset, slot, why, kind });
@@ -259,34 +273,40 @@ pub(crate) fn scan_entries(
             !is_full && header.check_at(location, offset).and(chain.check_next(header)).is_ok()
         };
         let intact = EntryHeader::decode(block).ok().filter(continuing);
+        let (may_skip, may_be_covered) =
+            (chain.sequence < skips_below, chain.sequence <= sequence_max);
         let flipped = || {
-            let found =
-                (chain.sequence <= sequence_max).then(|| EntryHeader::decode_flipped(block));
-            found?.filter(continuing).filter(|(header, _)| header.slot <= slot_max)
+            let found = (may_skip || may_be_covered).then(|| EntryHeader::decode_flipped(block));
+            found?.filter(continuing).filter(|(header, _)| may_skip || header.slot <= slot_max)
         };
         let Some((header, checksum)) = intact.or_else(flipped) else {
             return Ok(end_at(block, (location, offset), is_full, chain, &old));
         };
         let slot = (header.kind == EntryKind::Value).then_some(header.slot);
         let size = header.entry_size();
-        let is_repairable = header.sequence <= sequence_max && header.slot <= slot_max;
+        let is_covered = may_be_covered && header.slot <= slot_max;
+        let is_repairable = is_covered || may_skip;
         let entry = match reader.at(storage, offset, size) {
+            Err(_) if is_repairable => None,
             Err(error) if unread_is_damage => return end(slot, error.to_string(), Damaged),
-            entry => entry?,
+            entry => Some(entry?),
         };
         let is_old = |start: usize, sector: &[u8]| old.contains(offset + start as u64, sector);
-        let is_intact = match header.verify_value(entry, &is_old) {
-            EntryIntegrity::Intact => intact.is_some(),
-            _ if is_repairable && entry.len() == size => false,
-            EntryIntegrity::Torn(why) => return end(slot, why, Torn),
-            EntryIntegrity::Damaged(why) => return end(slot, why, Damaged),
+        let is_intact = match entry.map(|entry| (header.verify_value(entry, &is_old), entry)) {
+            None => false,
+            Some((EntryIntegrity::Intact, _)) => intact.is_some(),
+            Some((_, entry)) if is_repairable && entry.len() == size => false,
+            Some((EntryIntegrity::Torn(why), _)) => return end(slot, why, Torn),
+            Some((EntryIntegrity::Damaged(why), _)) => return end(slot, why, Damaged),
         };
-        let value = &entry[ENTRY_HEADER_SIZE..][..header.value_size as usize];
+        let value_size = header.value_size as usize;
+        let value = entry.map_or(&[][..], |entry| &entry[ENTRY_HEADER_SIZE..][..value_size]);
         if is_intact && header.value_digest != 0 && header.value_digest != value_digest(value) {
             return end(slot, "an old sector has the checksum of the new one".into(), Torn);
         }
         visit(&header, value);
-        reader.damaged.extend((!is_intact).then_some(slot));
+        let sequence = header.sequence;
+        reader.damaged.extend((!is_intact).then_some(SkippedEntry { sequence, slot, is_covered }));
         (count, room) = (count + 1, room + u64::from(header.layout_bytes_max));
         chain.sequence += 1;
         chain.previous = checksum;

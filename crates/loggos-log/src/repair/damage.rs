@@ -15,8 +15,8 @@
 //! the next scrub finds again, and perhaps a copy of it. A checkpoint that covers the slot saves
 //! the next startup from replaying it, so the log asks for one.
 //!
-//! Startup scans a segment without an index footer entry by entry. It skips a damaged value that a
-//! checkpoint covers, but cannot continue past a damaged header.
+//! Startup scans a segment without an index footer entry by entry. It skips a damaged entry of a
+//! chosen slot, but cannot continue past a header with more than one flipped bit.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::rc::Rc;

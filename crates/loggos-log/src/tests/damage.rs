@@ -25,6 +25,15 @@ fn filled(seed: u64) -> Fixture {
     filled_with(seed, LogOptions { verify_at_start: true, ..options() })
 }
 
+/// Like [`filled`], with one more value that nothing attests, and that may not be chosen.
+fn ending_with_a_value(seed: u64) -> Fixture {
+    let mut fixture = filled(seed);
+    fixture.recover().unwrap();
+    fixture.play(&[Append(300), Drain], u32::MAX);
+    fixture.kill(&mut Rng::new(seed));
+    fixture
+}
+
 pub(super) fn filled_with(seed: u64, options: LogOptions) -> Fixture {
     let mut fixture = Fixture::new(seed, options);
     for size in [100, 9000, 0, 3000, 11_700, 15_800, 7000, 15_800, 15_000, 200, 15_800, 300] {
@@ -299,7 +308,7 @@ fn damaged_tail_costs_the_vote() {
 pub(super) fn corruption_at_the_end() {
     let mut blank = 0;
     for seed in 0..40 {
-        let mut fixture = filled(seed);
+        let mut fixture = ending_with_a_value(seed);
         let flipped = fixture.disk.flip_bit(Region::Tail, &mut Rng::new(seed)).unwrap();
         let before = all_bytes(&fixture);
         let refused = fixture.recover_quietly().unwrap_err();
@@ -310,7 +319,7 @@ pub(super) fn corruption_at_the_end() {
         let found = fixture.recover_quietly().unwrap_or_else(|e| panic!("{flipped:?}: {e}"));
         let cut = found.truncation.expect("it is told");
         assert_eq!(cut.kind, TruncationKind::Damaged, "{flipped:?}: {cut:?}");
-        assert_eq!((found.entries, found.torn_bytes), (12, BLOCK_SIZE as u64));
+        assert_eq!((found.entries, found.torn_bytes), (13, BLOCK_SIZE as u64));
         // The record survives starts that find no damage any more.
         fixture.power_loss(&mut Rng::new(seed));
         let again = fixture.recover_quietly().unwrap();
@@ -382,12 +391,22 @@ fn torn_footer_hides_no_damaged_segment_header() {
 }
 
 #[test]
+fn damaged_sync_entry_costs_no_vote() {
+    for seed in 0..10 {
+        let mut fixture = filled(seed);
+        fixture.options.has_peers = true;
+        fixture.disk.flip_bit(Region::Tail, &mut Rng::new(seed)).unwrap();
+        assert_eq!(fixture.recover_quietly().unwrap().truncation, None, "seed {seed}");
+    }
+}
+
+#[test]
 fn truncation_record_survives_interrupted_start() {
     // Wherever the first startup is interrupted, the next one finds either the truncation record or
     // the original damage.
     let mut cut_short = 0;
     for seed in 0..60 {
-        let mut fixture = filled(seed);
+        let mut fixture = ending_with_a_value(seed);
         fixture.options.has_peers = true;
         fixture.disk.flip_bit(Region::Tail, &mut Rng::new(seed)).unwrap();
         fixture.disk.inject(OpKind::Write, (seed % 4) as u32, OpFault::Error);
@@ -427,8 +446,16 @@ fn unreadable_tail_costs_the_vote() {
 fn no_single_flip_prevents_a_start() {
     let (mut cut, mut whole) = (0, 0);
     for (seed, shape) in (0..).zip([Shape::InOrder, Shape::FirstUnsealed, Shape::EndsSealed]) {
-        for checkpoint_bytes_min in [None, options().checkpoint_bytes_min] {
-            let options = LogOptions { has_peers: true, checkpoint_bytes_min, ..options() };
+        let usual = options().checkpoint_bytes_min;
+        for (checkpoint_bytes_min, peers_have_chosen_slots) in
+            [(None, false), (None, true), (usual, false), (usual, true)]
+        {
+            let options = LogOptions {
+                has_peers: true,
+                peers_have_chosen_slots,
+                checkpoint_bytes_min,
+                ..options()
+            };
             if checkpoint_bytes_min.is_some() && shape == Shape::EndsSealed {
                 // The checkpoints would prove that the second segment was begun.
                 continue;

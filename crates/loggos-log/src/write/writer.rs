@@ -33,7 +33,7 @@ use crate::types::{AppendId, Entry};
 
 /// An entry whose write has not started.
 struct QueuedEntry {
-    /// The append's id, or `None` for a sync entry.
+    /// The append's id, or `None` for a sync entry that nobody waits for.
     id: Option<AppendId>,
     slot: Slot,
     ballot: Ballot,
@@ -209,10 +209,14 @@ impl Writer {
         }
     }
 
+    pub(crate) fn next_append_id(&mut self) -> AppendId {
+        self.next_id += 1;
+        AppendId(self.next_id - 1)
+    }
+
     /// Queues an entry whose location is this segment and offset.
     pub(crate) fn append(&mut self, entry: Entry<'_>, (segment, offset): (u64, u64)) -> AppendId {
-        let id = AppendId(self.next_id);
-        self.next_id += 1;
+        let id = self.next_append_id();
         self.counters.entries += 1;
         self.chosen = self.chosen.max(entry.chosen);
         self.unattested_since = None;
@@ -232,11 +236,16 @@ impl Writer {
 
     /// Queues a sync entry, which attests that every entry before it is durable. It also records
     /// the chosen watermark. `applied`: the last applied slot.
-    pub(crate) fn append_sync_entry(&mut self, applied: Slot, (segment, offset): (u64, u64)) {
+    pub(crate) fn append_sync_entry(
+        &mut self,
+        id: Option<AppendId>,
+        applied: Slot,
+        (segment, offset): (u64, u64),
+    ) {
         self.unattested_since = None;
         self.counters.sync_entries += 1;
         self.enqueue(QueuedEntry {
-            id: None,
+            id,
             slot: Slot::NONE,
             ballot: Ballot::NONE,
             chosen: self.chosen.max(applied),
@@ -370,7 +379,7 @@ impl Writer {
         let may_be_recycled = shared.index.segment(LogStart::FIRST.segment).is_none();
         let header = EntryHeader {
             location,
-            kind: if entry.id.is_some() { EntryKind::Value } else { EntryKind::Sync },
+            kind: if entry.slot > Slot::NONE { EntryKind::Value } else { EntryKind::Sync },
             offset: entry.offset,
             sequence: self.next_sequence,
             durable_sequence: shared.durable,

@@ -7,4 +7,5 @@ mod layout_fetch;
 pub(crate) mod layout_table;
 pub(crate) mod log_reader;
 mod older_copies;
+pub(crate) mod reread;
 pub(crate) mod snapshots;

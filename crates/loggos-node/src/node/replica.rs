@@ -32,6 +32,7 @@ use tracing::{info, warn};
 use super::apply::applier::Applier;
 use super::catch_up::gaps::Gaps;
 use super::catch_up::log_reader::{LogReader, StreamKind};
+use super::catch_up::reread::Reread;
 use super::catch_up::snapshots::{OwnState, Snapshots};
 use super::commit::pending_writes::{OnDurable, PendingWrites};
 use super::commit::read_index::ReadIndexQueue;
@@ -86,6 +87,8 @@ pub struct Node {
     has_outgrown_segments: bool,
     read_index: ReadIndexQueue,
     log_reader: LogReader,
+    /// Present until the slots that startup could not replay have been learnt again.
+    reread: Option<Reread>,
     snapshots: Snapshots,
     tier: Option<TierLink>,
     transfers: Transfers,
@@ -125,10 +128,10 @@ impl Node {
         let member_file = MemberFile::new(&options);
         configure(&mut options, &opened.applier);
         let gaps = find_gaps(io, &options, &mut opened);
-        let Opened { log, applier, recovered, checkpoint, founding } = opened;
+        let Opened { log, applier, recovered, unreplayed, checkpoint, founding } = opened;
         let founding = founding.filter(|_| options.identity.founding.is_none());
         let (mut config, mut state, mut now) =
-            (options.paxos.clone(), core_state(recovered, &options.paxos), io.now());
+            (options.paxos.clone(), core_state(recovered, unreplayed, &options.paxos), io.now());
         seam::start(&mut config, &mut state, &mut now);
         let mut core = Core::new(config, state, now, options.seed)?;
         let logs = applier.machine().logs();
@@ -140,6 +143,7 @@ impl Node {
         let mut node = Node {
             role: core.role(),
             writes: PendingWrites::new(core.epoch()),
+            reread: core.unreplayed_slot().map(Reread::after),
             member_file,
             map: None,
             core,
@@ -286,6 +290,9 @@ impl Node {
             match event {
                 LogEvent::Durable(upto) => {
                     self.snapshots.on_written(upto);
+                    if self.writes.on_watermark_durable(upto) {
+                        self.upkeep.request();
+                    }
                     while let Some(then) = self.writes.next_durable_entry(upto) {
                         let took = now.since(then.since);
                         self.latencies.record(CommitStage::Write, took);
@@ -412,6 +419,23 @@ impl Node {
             Effect::RemoveTruncationRecord => self.must_remove_truncation_record = true,
             Effect::RoleChanged(role) => self.change_role(now, role),
         }
+    }
+
+    /// Passes the log's own entries to the core, for the slots that startup could not replay.
+    #[cold]
+    fn reread_slots<I: Io>(&mut self, io: &mut I, now: Instant) {
+        while let Some((reread, slot)) = self.reread.as_mut().zip(self.core.unreplayed_slot()) {
+            let Some(entry) = reread.poll(io, slot, (&mut self.log, &mut self.log_reader)) else {
+                return;
+            };
+            let input = Input::Reread { slot, ballot: entry.ballot, value: entry.batch.clone() };
+            self.step(now, input);
+            if self.core.unreplayed_slot() == Some(slot) {
+                return;
+            }
+        }
+        self.reread = None;
+        info!(chosen = %self.core.chosen(), "the damaged slots have been learnt again");
     }
 
     // ---- snapshots --------------------------------------------------------------------------

@@ -37,6 +37,7 @@ pub(super) struct QuorumRoom {
     lacks_own_key_memory: bool,
     lacks_key_memory: bool,
     lacks_store: bool,
+    is_hung: bool,
     has_no_clients: bool,
     token_policy: TokenPolicy,
     /// The members, running or not, whose segments are too small for oversized appends.
@@ -56,6 +57,10 @@ impl QuorumRoom {
     #[inline]
     pub(super) fn set_has_no_clients(&mut self, has_none: bool) {
         self.needs_update |= std::mem::replace(&mut self.has_no_clients, has_none) != has_none;
+    }
+
+    pub(super) fn set_is_hung(&mut self, is_hung: bool) {
+        self.needs_update |= std::mem::replace(&mut self.is_hung, is_hung) != is_hung;
     }
 
     pub(super) fn set_token_policy(&mut self, policy: TokenPolicy) {
@@ -105,6 +110,7 @@ impl QuorumRoom {
             append_bytes: left.map(|left| left.append_bytes).filter(|bytes| *bytes < ample),
             lacks_key_memory: self.lacks_own_key_memory,
             lacks_store: self.lacks_store,
+            is_hung: self.is_hung,
             has_no_clients: self.has_no_clients,
             has_small_segments: !log.takes_huge_entries(),
             has_cleaning_room: !log.has_room() && log.has_own_cleaning_room(),

@@ -5,8 +5,8 @@
 
 use loggos_base::{Founding, GroupId, Slot};
 use loggos_io::Storage;
-use loggos_log::{Log, LogError, LogRecovered, TruncationKind, TruncationRecord};
-use loggos_paxos::{Config, Membership, Recovered, Truncation, membership_of};
+use loggos_log::{Log, LogError, LogOptions, LogRecovered, TruncationKind, TruncationRecord};
+use loggos_paxos::{Config, Membership, Recovered, Truncation, Unreplayed, membership_of};
 use tracing::{info, warn};
 
 use super::apply::applier::Applier;
@@ -19,6 +19,8 @@ pub(super) struct Opened {
     pub(super) log: Log,
     pub(super) applier: Applier,
     pub(super) recovered: LogRecovered,
+    /// The chosen slots that damage has kept from being replayed.
+    pub(super) unreplayed: Option<Unreplayed>,
     /// The slot of the checkpoint that was restored; 0 without one.
     pub(super) checkpoint: Slot,
     /// The cluster's founding, if the log was replayed from its first slot on.
@@ -35,8 +37,10 @@ pub(super) fn open_log<I: Storage>(
 ) -> Result<Opened, NodeFailure> {
     let mut applier = Applier::new(options);
     let mut restore = |slot: Slot, state: &[u8]| applier.restore(slot, state);
+    let has_abandoned = options.paxos.abandonment.concerns(&options.identity.member_ids());
+    let log_options = LogOptions { peers_have_chosen_slots: !has_abandoned, ..options.log.clone() };
     let (mut log, mut recovered) =
-        Log::open_from(io, &options.folder(), options.log.clone(), &mut restore)?;
+        Log::open_from(io, &options.folder(), log_options, &mut restore)?;
     log.set_record_parser(loggos_state::visit_blocks);
     let chosen = |slot| applier.layouts().get(slot).map(|of| (of.ballot, of.layout.clone()));
     let located = log.locate_missing(chosen);
@@ -58,21 +62,27 @@ pub(super) fn open_log<I: Storage>(
     if let Some((slot, error)) = newer {
         return Err(NodeFailure::NewerVersion { group: options.group, slot, error });
     }
-    let applied = applier.machine().applied();
+    let (applied, mut unreplayed) = (applier.machine().applied(), None);
     match replayed {
         Err(LogError::Corrupt(damage))
             if options.log.has_peers
                 && !options.log.has_only_learners
                 && damage.slot == Some(applied.next().0) =>
         {
-            recovered.truncation = Some(log.end_replay_at(io, &damage)?);
+            if has_abandoned {
+                recovered.truncation = Some(log.end_replay_at(io, &damage)?);
+            } else {
+                warn!(%damage, "a chosen slot is damaged: no vote until a peer has sent it");
+                let damaged = (applied.next(), log.identify_value(io, applied.next()));
+                unreplayed = Some(Unreplayed { through: recovered.chosen, damaged });
+            }
             recovered.chosen = applied;
         }
         replayed => replayed?,
     }
     report(&recovered, &applier);
-    applier.audit_mut().on_recovered(&recovered);
-    Ok(Opened { log, applier, recovered, checkpoint, founding })
+    applier.audit_mut().on_recovered(&recovered, unreplayed.is_none());
+    Ok(Opened { log, applier, recovered, unreplayed, checkpoint, founding })
 }
 
 /// Works out which records the log lacks, if the members that had them may be gone: after `loggos
@@ -163,10 +173,12 @@ pub(super) fn configure(options: &mut NodeOptions, applier: &Applier) {
 /// Builds the core's initial state from the recovered log.
 pub(super) fn core_state(
     recovered: LogRecovered,
+    unreplayed: Option<Unreplayed>,
     config: &Config,
 ) -> Recovered<loggos_base::Batch> {
     let LogRecovered { promised, chosen, accepted, truncation, .. } = recovered;
-    let members = config.membership.as_ref().map_or(&config.members, |of| &of.members);
+    // The newest known members count, because damage may have cut off the end of a recovery.
+    let members = &config.members;
     let truncation = truncation.map(|truncation| match truncation.kind {
         TruncationKind::Torn => Truncation::Torn,
         // After `loggos recover`, treat damage like a torn write, so that the replica keeps its
@@ -174,5 +186,5 @@ pub(super) fn core_state(
         TruncationKind::Damaged if config.abandonment.concerns(members) => Truncation::Torn,
         TruncationKind::Damaged => Truncation::Damaged,
     });
-    Recovered { promised, chosen, accepted, truncation }
+    Recovered { promised, chosen, accepted, truncation, unreplayed }
 }

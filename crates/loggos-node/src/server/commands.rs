@@ -166,9 +166,13 @@ pub(super) fn change_response(
             (false, format!("the leadership must first be transferred to node {to}"))
         }
         ChangeStep::AwaitLearner(node) => (false, format!("node {node} has to catch up")),
-        ChangeStep::AwaitQuorum => {
-            (false, "an accept quorum has yet to store the current configuration".to_owned())
-        }
+        ChangeStep::AwaitVoter(node) => (
+            false,
+            format!(
+                "node {node} has yet to store all records; if it is down or its disk is full, \
+                 replace it"
+            ),
+        ),
     };
     Err(RequestError::new(ErrorCode::ChangePending, text).with_detail(u64::from(is_proposed)))
 }

@@ -313,6 +313,8 @@ pub struct Resources {
     pub lacks_key_memory: bool,
     /// Whether the member cannot use the tier's store.
     pub lacks_store: bool,
+    /// Whether the member's disk has stopped completing operations.
+    pub is_hung: bool,
     /// Whether the member has no clients, so it does not need to learn of chosen slots promptly.
     pub has_no_clients: bool,
     /// Whether the member's segments are too small for huge entries.
@@ -344,7 +346,8 @@ impl Resources {
     const NO_CLIENTS: u8 = 4;
     const SMALL_SEGMENTS: u8 = 8;
     const CLEANING_ROOM: u8 = 16;
-    /// The two bits above the flags hold the token policy.
+    const HUNG: u8 = 128;
+    /// The two bits below `HUNG` hold the token policy.
     const TOKEN_POLICY_SHIFT: u8 = 5;
 
     #[inline]
@@ -371,7 +374,8 @@ impl Resources {
         let segments = if self.has_small_segments { Resources::SMALL_SEGMENTS } else { 0 };
         let cleaning = if self.has_cleaning_room { Resources::CLEANING_ROOM } else { 0 };
         let tokens = (self.token_policy as u8) << Resources::TOKEN_POLICY_SHIFT;
-        out.put_u8(memory | store | clients | segments | cleaning | tokens);
+        let hung = if self.is_hung { Resources::HUNG } else { 0 };
+        out.put_u8(memory | store | clients | segments | cleaning | tokens | hung);
         out.put_u64(self.append_bytes.unwrap_or(u64::MAX));
         out.put_u64(self.first_needed.0);
     }
@@ -390,6 +394,7 @@ impl Resources {
             level,
             lacks_key_memory: flags & Resources::LACKS_KEY_MEMORY != 0,
             lacks_store: flags & Resources::LACKS_STORE != 0,
+            is_hung: flags & Resources::HUNG != 0,
             has_small_segments: flags & Resources::SMALL_SEGMENTS != 0,
             has_cleaning_room: flags & Resources::CLEANING_ROOM != 0,
             has_no_clients: flags & Resources::NO_CLIENTS != 0,

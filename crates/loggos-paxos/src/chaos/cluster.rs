@@ -362,7 +362,7 @@ impl Cluster {
         }
         state.chosen = held;
         let accepted = accepted.into_iter().map(|(slot, (b, v))| (slot, b, v)).collect();
-        Recovered { promised, chosen, accepted, truncation: None }
+        Recovered { promised, chosen, accepted, ..Recovered::default() }
     }
 
     // ---- running ----

@@ -38,6 +38,7 @@ impl<V: Value> Core<V> {
             // learn of it.
             self.replica.ask_for_pre_votes(self.replica.campaign_ballot(), fx);
         }
+        self.replica.ask_for_unreplayed(fx);
         if !may_lead
             || self.replica.is_disk_stalled()
             || self.replica.is_retiring

@@ -15,6 +15,7 @@ use crate::phase1::election::ROUND_MAX;
 use crate::phase1::recovery::Reports;
 use crate::roles::candidacy::Candidacy;
 use crate::roles::leadership::Leadership;
+use crate::roles::replica::Replica;
 
 impl<V: Value> Core<V> {
     // ---- the leader proposes ----
@@ -339,6 +340,18 @@ impl<V: Value> Core<V> {
         }
         self.replica.catch_up.note_answer(peer, &self.replica.acceptor, &self.replica.view, fx);
         self.role.fetch_missing(Some(peer), &mut self.replica, fx);
+    }
+
+    /// Learns the chosen value of a slot that startup could not replay, if the disk has room.
+    pub(super) fn relearn(&mut self, slot: Slot, ballot: Ballot, value: V, fx: &mut Effects<V>) {
+        let is_due = self.replica.unreplayed_slot() == Some(slot) && ballot.round <= ROUND_MAX;
+        let Replica { catch_up, acceptor, view, .. } = &mut self.replica;
+        if is_due
+            && catch_up.accepts_value(value.size(), acceptor, view.config())
+            && !acceptor.declines_chosen(ballot, &value)
+        {
+            self.learn_next(slot, ballot, value, fx);
+        }
     }
 
     fn learn_next(&mut self, slot: Slot, ballot: Ballot, value: V, fx: &mut Effects<V>) {

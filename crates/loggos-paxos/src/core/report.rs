@@ -25,6 +25,7 @@ pub(super) fn hash<V: Value + Hash, H: Hasher>(core: &Core<V>, hasher: &mut H) {
         is_disk_hung: _,
         lacks_records: _,
         own_truncation,
+        relearning: _,
         counters: _,
     } = replica;
     if let Some(truncation) = own_truncation {

@@ -446,7 +446,8 @@ pub(crate) fn check_recovered<V>(recovered: &Recovered<V>) -> Result<(), ConfigE
         }
         last = *slot;
     }
-    if recovered.chosen.distance_to(last) > ACCEPT_AHEAD_SLOTS_LIMIT {
+    let watermark = recovered.unreplayed.map_or(recovered.chosen, |slots| slots.through);
+    if last.0.saturating_sub(watermark.0) > ACCEPT_AHEAD_SLOTS_LIMIT {
         return Err(ConfigError::Recovered("an accepted slot is too far above the watermark"));
     }
     if recovered.promised.round > ROUND_MAX {

@@ -9,7 +9,7 @@
 //! vote. *Damage* may have hit acknowledged entries. The replica has then forgotten acceptances
 //! that leaders may have counted, and it must not take part in phase 1 as if it had none: it starts
 //! without a vote. Before it truncates anything, it durably writes a *truncation record*, which
-//! survives restarts.
+//! survives restarts. Damage to a slot known to be chosen needs no truncation (`relearning`).
 //!
 //! Without a vote it answers no Prepare, grants no pre-vote, does not campaign and accepts no
 //! transfer of the leadership. Everything else works normally: its new acceptances are durable, and
@@ -75,7 +75,6 @@ use loggos_base::{Ballot, Slot};
 
 use crate::fingerprint::StateFingerprint;
 use crate::interface::effect::Truncation;
-use crate::interface::message::Message;
 
 /// An unrepaired truncation of this replica's log.
 #[derive(Clone, Debug)]
@@ -104,11 +103,8 @@ impl OwnTruncation {
         self.kind != Truncation::Damaged
     }
 
-    /// The message that reports this truncation to a peer. `sequence` identifies the heartbeat
-    /// reply that follows, or is 0.
-    pub(crate) fn message<V>(&self, promised: Ballot, sequence: u64) -> Message<V> {
-        let votes = self.kind == Truncation::Torn;
-        Message::Truncation { ballot: promised, sequence, id: self.id, votes }
+    pub(crate) fn id(&self) -> u64 {
+        self.id
     }
 
     /// Records the last slot that the truncation can have affected, as reported by a leader. That

@@ -522,7 +522,8 @@ impl Node {
         let accepted = held.split_off(&chosen.next());
         self.chosen = held;
         let accepted = accepted.into_iter().map(|(slot, (ballot, text))| (slot, ballot, text));
-        Recovered { promised, chosen, accepted: accepted.collect(), truncation: self.truncation }
+        let (accepted, truncation) = (accepted.collect(), self.truncation);
+        Recovered { promised, chosen, accepted, truncation, unreplayed: None }
     }
 }
 

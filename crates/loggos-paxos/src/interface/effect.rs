@@ -2,6 +2,7 @@
 
 use loggos_base::{Ballot, Epoch, NodeId, Slot};
 
+use crate::durability::relearning::Unreplayed;
 use crate::interface::message::Message;
 use crate::members::membership::Membership;
 
@@ -38,6 +39,8 @@ pub enum Input<V> {
         /// Campaign immediately if there is no leader, instead of after an election timeout.
         soon: bool,
     },
+    /// The local log's entry of the slot that [`crate::Core::unreplayed_slot`] has named.
+    Reread { slot: Slot, ballot: Ballot, value: V },
     /// The truncation record has been durably removed after [`Effect::RemoveTruncationRecord`].
     TruncationRecordRemoved,
     /// A snapshot up to slot `through` is durable and applied. Its slots get no [`Effect::Chosen`].
@@ -197,6 +200,8 @@ pub struct Recovered<V> {
     pub accepted: Vec<(Slot, Ballot, V)>,
     /// Set if this or an earlier startup truncated the log, and the loss is not yet repaired.
     pub truncation: Option<Truncation>,
+    /// Set if the log knows chosen slots above `chosen`, and the first of them is damaged.
+    pub unreplayed: Option<Unreplayed>,
 }
 
 impl<V> Default for Recovered<V> {
@@ -206,6 +211,7 @@ impl<V> Default for Recovered<V> {
             chosen: Slot::NONE,
             accepted: Vec::new(),
             truncation: None,
+            unreplayed: None,
         }
     }
 }

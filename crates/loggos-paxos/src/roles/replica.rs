@@ -10,6 +10,7 @@ use loggos_base::{Ballot, Epoch, Instant, NodeId, Slot};
 use crate::Value;
 use crate::durability::acceptor::Acceptor;
 use crate::durability::own_disk;
+use crate::durability::relearning::Relearning;
 use crate::durability::truncation::OwnTruncation;
 use crate::interface::config::Config;
 use crate::interface::counters::CoreCounters;
@@ -44,13 +45,15 @@ pub(crate) struct Replica<V: Value> {
     pub(crate) lacks_records: bool,
     /// Set if startup truncated the local log, until the removed entries have been repaired.
     pub(crate) own_truncation: Option<OwnTruncation>,
+    /// Set if startup could not replay some chosen slots, until they have been learnt again.
+    pub(crate) relearning: Option<Relearning>,
     pub(crate) counters: CoreCounters,
 }
 
 impl<V: Value> Replica<V> {
     /// Creates the state at startup. `config` and `recovered` must have been validated.
     pub(crate) fn new(config: Config, recovered: Recovered<V>, now: Instant, seed: u64) -> Self {
-        let Recovered { promised, chosen, accepted, truncation } = recovered;
+        let Recovered { promised, chosen, accepted, truncation, unreplayed } = recovered;
         let mut rng = Rng::new(seed ^ (u64::from(config.id.0) << 48));
         // A single member has granted no leases, and need not wait before it campaigns.
         let is_alone = config.members.len() == 1;
@@ -59,6 +62,7 @@ impl<V: Value> Replica<V> {
         let read_index = ReadIndex::new(rng.next_u64());
         let own_truncation =
             truncation.map(|truncation| OwnTruncation::new(truncation, rng.next_u64()));
+        let relearning = unreplayed.map(|slots| Relearning { slots, id: rng.next_u64() });
         let mut replica = Replica {
             acceptor: Acceptor::new(promised, chosen, accepted),
             election: Election::new(promised, &view),
@@ -71,6 +75,7 @@ impl<V: Value> Replica<V> {
             is_disk_hung: false,
             lacks_records: false,
             own_truncation,
+            relearning,
             counters: CoreCounters::default(),
             view,
             rng,
@@ -98,7 +103,8 @@ impl<V: Value> Replica<V> {
     /// Whether this replica may take part in phase 1. False while accepted values may be missing
     /// from its log because of damage.
     pub(crate) fn has_vote(&self) -> bool {
-        self.own_truncation.as_ref().is_none_or(OwnTruncation::has_vote)
+        self.relearning.is_none()
+            && self.own_truncation.as_ref().is_none_or(OwnTruncation::has_vote)
     }
 
     /// The peer to ask for a snapshot, if the peers have already trimmed the next slot from their
@@ -217,8 +223,25 @@ impl<V: Value> Replica<V> {
     /// Reports any unrepaired local truncation to the peer. `sequence` identifies the heartbeat
     /// reply that follows, or is 0.
     pub(crate) fn report_truncation(&self, peer: usize, sequence: u64, fx: &mut Effects<V>) {
-        if let Some(truncation) = &self.own_truncation {
-            self.view.send(peer, truncation.message(self.promised(), sequence), fx);
+        let id = self.own_truncation.as_ref().map(OwnTruncation::id);
+        if let Some(id) = id.or(self.relearning.map(|relearning| relearning.id)) {
+            let (ballot, votes) = (self.promised(), self.has_vote());
+            self.view.send(peer, Message::Truncation { ballot, sequence, id, votes }, fx);
+        }
+    }
+
+    /// The next slot, if startup could not replay it.
+    pub(crate) fn unreplayed_slot(&self) -> Option<Slot> {
+        let next = self.chosen().next();
+        self.relearning.is_some_and(|of| next <= of.slots.through).then_some(next)
+    }
+
+    /// Asks every peer for the next unreplayed slot, whether or not it knows that to be chosen.
+    pub(crate) fn ask_for_unreplayed(&self, fx: &mut Effects<V>) {
+        let Some(slot) = self.unreplayed_slot() else { return };
+        let ballot = self.campaign_ballot();
+        for peer in self.view.peer_indices() {
+            self.view.send(peer, Message::FetchAccepted { ballot, slot }, fx);
         }
     }
 
@@ -239,10 +262,13 @@ impl<V: Value> Replica<V> {
         self.remove_repaired_truncation(fx);
     }
 
-    /// Requests removal of the truncation record once the log is repaired. Must be called whenever
-    /// slots are chosen or become durable.
+    /// Ends the relearning, and requests removal of the truncation record, once the log is
+    /// repaired. Must be called whenever slots are chosen or become durable.
     pub(crate) fn remove_repaired_truncation(&mut self, fx: &mut Effects<V>) {
         let (chosen, persists) = (self.acceptor.chosen(), self.acceptor.persists());
+        self.relearning.take_if(|Relearning { slots, .. }| {
+            chosen >= slots.through && !persists.has_entry_through(slots.through)
+        });
         if let Some(truncation) = &mut self.own_truncation
             && truncation.take_repaired(chosen, |bound| persists.has_entry_through(bound))
         {

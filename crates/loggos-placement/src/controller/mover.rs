@@ -59,7 +59,8 @@ pub(super) async fn run(
             let refusal = refusal.filter(|_| refusals > PASSING_REFUSALS_MAX);
             let stall =
                 order.as_ref().and_then(|of| catch_up.observe(asked_at, of.plan.id, &state));
-            let obstacle = refusal.clone().or(stall);
+            let obstacle =
+                refusal.clone().or(stall).or_else(|| stuck_quorum(&order.as_ref()?.plan, &state));
             sightings.send_replace(Sighting { state: Some((state, asked_at)), refusal, obstacle });
         }
         let pause = if order.is_some() { MOVING_INTERVAL } else { IDLE_INTERVAL };
@@ -67,6 +68,25 @@ pub(super) async fn run(
             return;
         }
     }
+}
+
+fn lacking_voters(state: &GroupState) -> impl Iterator<Item = &ReplicaProgress> {
+    state.members.iter().filter(|member| member.votes && !member.holds_all)
+}
+
+/// Whether too few voters can ever get all records, unless one is replaced or mended.
+pub(super) fn lacks_whole_quorum(state: &GroupState) -> bool {
+    let voters = || state.members.iter().filter(|member| member.votes);
+    let able = voters().filter(|voter| voter.holds_all || voter.handicap().is_none());
+    !state.is_established && able.count() <= voters().count() / 2
+}
+
+/// Names such a voter, unless a learner is on its way.
+fn stuck_quorum(plan: &Move, state: &GroupState) -> Option<String> {
+    let is_stuck = lacks_whole_quorum(state) && plan.to.is_none();
+    let handicaps = lacking_voters(state).filter_map(|of| Some((of.node, of.handicap()?)));
+    let (node, handicap) = handicaps.last().filter(|_| is_stuck)?;
+    Some(format!("no quorum has all records, and node {node} {handicap}"))
 }
 
 fn unreachable_newcomer(order: &Order, state: &GroupState) -> Option<String> {
@@ -85,10 +105,11 @@ fn is_decided(plan: &Move, state: &GroupState) -> bool {
     state.member(plan.id).map_or(plan.id < state.next_id, |newcomer| newcomer.votes)
 }
 
+/// A move that cannot establish its epoch ends early, and leaves the old replica as a learner. That
+/// makes way for the move that replaces the next voter.
 pub(super) fn is_over(plan: &Move, state: &GroupState) -> bool {
-    is_decided(plan, state)
-        && leaver(plan, state).is_none_or(|old| old.votes)
-        && state.is_established
+    let is_complete = leaver(plan, state).is_none_or(|old| old.votes) && state.is_established;
+    is_decided(plan, state) && (is_complete || lacks_whole_quorum(state))
 }
 
 /// The step to ask for now. `None` if the move must wait, or is over.
@@ -96,11 +117,8 @@ fn next_step(Order { plan, newcomer }: &Order, state: &GroupState) -> Option<Mem
     let old = leaver(plan, state);
     if let Some(old) = old.filter(|old| !old.votes) {
         // Until every voter that can has all records, the old replica is a useful copy.
-        let is_useful = old.answers
-            && state
-                .members
-                .iter()
-                .any(|member| member.votes && member.answers && !member.holds_all);
+        let is_useful = old.handicap().is_none()
+            && lacking_voters(state).any(|voter| voter.handicap().is_none());
         return (!is_useful || plan.is_cancelled).then_some(MemberChange::Remove(old.id));
     }
     if is_decided(plan, state) {
@@ -153,6 +171,28 @@ mod tests {
         assert_eq!(step(&[(1, 1, true)], 4, true), remove(4));
         assert_eq!(step(&[(1, 1, true), (4, 9, false)], 5, true), remove(4));
         assert_eq!(step(&[(1, 1, false), (4, 9, true)], 5, true), remove(1));
+    }
+
+    #[test]
+    fn old_replica_stays_only_for_a_voter_that_can_catch_up() {
+        let member = |id, votes| {
+            let (id, node) = (NodeId(id), NodeId(id));
+            ReplicaProgress { id, node, votes, answers: true, ..Default::default() }
+        };
+        let (id, from, to) = (NodeId(4), Some(NodeId(1)), Some(NodeId(4)));
+        let plan = Move { id, from, to, reason: MoveReason::Drain, is_cancelled: false };
+        let step = |is_full, is_hung| {
+            let third = ReplicaProgress { is_full, is_hung, ..member(3, true) };
+            let newcomer = ReplicaProgress { holds_all: true, ..member(4, true) };
+            let members = vec![member(1, false), third, newcomer];
+            next_step(
+                &Order { plan, newcomer: None },
+                &GroupState { members, ..Default::default() },
+            )
+        };
+        let remove = Some(MemberChange::Remove(NodeId(1)));
+        assert_eq!(step(false, false), None);
+        assert_eq!([step(true, false), step(false, true)], [remove.clone(), remove]);
     }
 
     #[test]

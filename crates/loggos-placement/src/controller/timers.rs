@@ -21,6 +21,7 @@ const AVOID_FOR: Duration = Duration::from_secs(30);
 enum Awaited {
     Node(NodeId),
     Replica(GroupId, NodeId),
+    Disk(GroupId, NodeId),
     Move(GroupId, NodeId),
     Activation(GroupId),
 }
@@ -74,6 +75,14 @@ impl Timers {
 
     pub(super) fn replica_silence(&self, group: GroupId, id: NodeId) -> Duration {
         self.waited(Awaited::Replica(group, id))
+    }
+
+    pub(super) fn await_disk(&mut self, group: GroupId, id: NodeId) {
+        self.wait(Awaited::Disk(group, id));
+    }
+
+    pub(super) fn disk_silence(&self, group: GroupId, id: NodeId) -> Duration {
+        self.waited(Awaited::Disk(group, id))
     }
 
     /// Notes that a move is stuck, and returns whether to keep waiting for it.

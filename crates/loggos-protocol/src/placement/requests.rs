@@ -73,11 +73,29 @@ pub struct ReplicaProgress {
     /// Whether its node can be reached, but the handshake fails.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_refused: bool,
+    /// Whether its disk has no room for appends.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_full: bool,
+    /// Whether its disk has stopped completing operations.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_hung: bool,
     /// Whether it durably holds every retained record from before the current epoch.
     pub holds_all: bool,
     /// How many of the chosen slots it has yet to learn.
     #[serde(default)]
     pub lag_slots: u64,
+}
+
+impl ReplicaProgress {
+    /// Why the member cannot catch up by itself, and what an operator can do about it.
+    pub fn handicap(&self) -> Option<&'static str> {
+        match self {
+            ReplicaProgress { answers: false, .. } => Some("does not answer: start it"),
+            ReplicaProgress { is_hung: true, .. } => Some("has a disk that hangs: check it"),
+            ReplicaProgress { is_full: true, .. } => Some("has a full disk: free space on it"),
+            _ => None,
+        }
+    }
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

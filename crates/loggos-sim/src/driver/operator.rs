@@ -199,7 +199,7 @@ impl Operator {
         match answer {
             Ok(ChangeStep::Propose(next)) => {
                 cluster.hit(Fault::MembersChanged);
-                cluster.checkers_mut()[group].epochs_mut().check_established(id, epoch)?;
+                cluster.checkers_mut()[group].epochs_mut().check_proposal(id, epoch, &next)?;
                 cluster.checkers_mut()[group].epochs_mut().note_proposed(next);
                 self.strike(cluster, index);
             }
@@ -207,7 +207,10 @@ impl Operator {
             // replying.
             _ if epoch < newest.epoch => {}
             Ok(ChangeStep::Done) => {
-                cluster.checkers_mut()[group].epochs_mut().check_established(id, epoch)?;
+                // A learner is added as soon as its configuration is chosen.
+                if !matches!(step, MemberChange::Add(_)) {
+                    cluster.checkers_mut()[group].epochs_mut().check_established(id, epoch)?;
+                }
                 cluster.hit(branch_of(&step));
                 count_layout(cluster, &newest);
                 self.steps.pop_front();

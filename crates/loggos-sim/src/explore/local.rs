@@ -555,7 +555,8 @@ impl Run<'_> {
         }
         let accepted = disk.log.range(disk.watermark.next()..);
         let accepted = accepted.map(|(slot, (ballot, value))| (*slot, *ballot, *value)).collect();
-        let recovered = Recovered { promised, chosen: disk.watermark, accepted, truncation: None };
+        let recovered =
+            Recovered { promised, chosen: disk.watermark, accepted, ..Recovered::default() };
         let epoch = chosen.iter().fold(0, |epoch, (_, value)| value.epoch_after(epoch));
         self.local.core = new_core(self.local.me, self.bounds, epoch, recovered)?;
         self.local.chosen = chosen;

@@ -3,7 +3,7 @@
 use std::pin::pin;
 
 use loggos_base::NodeId;
-use loggos_io::Storage;
+use loggos_io::{Disk, Storage};
 use loggos_node::placement::{Board, Keeper};
 use loggos_placement::agent::{self, AgentOptions, Machine};
 use loggos_protocol::placement::GroupStage;
@@ -62,7 +62,7 @@ impl Machine for SimMachine {
     }
 
     fn free_bytes(&mut self) -> u64 {
-        1 << 40
+        self.shared.borrow().nodes[&self.id].io.disk.free_bytes().unwrap_or(0).min(1 << 40)
     }
 
     fn random(&mut self) -> u128 {

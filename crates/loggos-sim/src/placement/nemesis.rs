@@ -189,13 +189,5 @@ fn destroy_data(world: &mut World, rng: &mut Rng) {
         DataDir::delete_replica(&mut world.node_mut(id).io, group).expect("the disk has no faults");
         return;
     }
-    for id in world.on_host_of(pick(rng, &dispensable)) {
-        for replica in world.nodes[&id].board().map(|of| of.replicas()).unwrap_or_default() {
-            world.checker.groups[usize::from(replica.group.0)].lost.insert(replica.id);
-        }
-        world.note(Count::Destroyed, format!("node {id}"));
-        world.crash(id, true, Duration::ZERO);
-        let node = world.node_mut(id);
-        (node.is_destroyed, node.may_leave) = (true, true);
-    }
+    world.destroy_host_of(pick(rng, &dispensable));
 }

@@ -9,7 +9,7 @@ use super::counts::Count;
 use super::plan::address;
 use super::workload::{Workload, connect};
 use super::world::{Shared, outlast_faults, retry};
-use super::{nemesis, operator, settling};
+use super::{nemesis, operator, second_fault, settling};
 use crate::checks::Violation;
 use crate::plan::{Stream, millis, pick};
 
@@ -36,6 +36,7 @@ pub(super) async fn run(shared: &Shared) -> Result<(), Violation> {
         outlast_faults(shared).await;
         shared.borrow_mut().note(Count::Healed, "the cluster must now settle");
         tokio::try_join!(workload.require_progress(shared), settling::settle(shared))?;
+        Box::pin(second_fault::run(shared, &client, &workload, &mut rng)).await?;
         workload.require_progress(shared).await
     };
     let result = tokio::select! {

@@ -183,6 +183,18 @@ impl World {
         self.after(span, WorldEvent::Start(id));
     }
 
+    pub(super) fn destroy_host_of(&mut self, id: NodeId) {
+        for id in self.on_host_of(id) {
+            for replica in self.nodes[&id].board().map(|of| of.replicas()).unwrap_or_default() {
+                self.checker.groups[usize::from(replica.group.0)].lost.insert(replica.id);
+            }
+            self.note(Count::Destroyed, format!("node {id}"));
+            self.crash(id, true, Duration::ZERO);
+            let node = self.node_mut(id);
+            (node.is_destroyed, node.may_leave) = (true, true);
+        }
+    }
+
     /// Pauses the node if it runs. A controller that is spared goes on, as its successor's rival.
     pub(super) fn pause(&mut self, id: NodeId, spares_controller: bool, span: Duration) {
         let Some(node) = self.nodes.get(&id).filter(|of| of.process.is_some()) else { return };

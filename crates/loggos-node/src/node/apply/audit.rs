@@ -72,7 +72,7 @@ impl Audit {
     }
 
     /// Records the result of log recovery.
-    pub(crate) fn on_recovered(&mut self, recovered: &LogRecovered) {
+    pub(crate) fn on_recovered(&mut self, recovered: &LogRecovered, is_replayed: bool) {
         if !self.is_on {
             return;
         }
@@ -86,8 +86,9 @@ impl Audit {
                 .collect(),
             entries: recovered.entries,
             torn_bytes: recovered.torn_bytes,
-            votes: recovered.truncation.as_ref().is_none_or(|cut| cut.kind == TruncationKind::Torn),
-            cut: recovered.truncation.is_some(),
+            votes: is_replayed
+                && recovered.truncation.as_ref().is_none_or(|cut| cut.kind == TruncationKind::Torn),
+            cut: !is_replayed || recovered.truncation.is_some(),
             footers_damaged: recovered.footers_damaged,
             promise_repaired: recovered.promise_repaired,
             checkpoint,

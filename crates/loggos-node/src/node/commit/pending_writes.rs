@@ -30,12 +30,19 @@ pub(crate) struct PendingWrites {
     entries: VecDeque<(AppendId, OnDurable)>,
     promises: VecDeque<(PromiseId, OnDurable)>,
     durable_epoch: Epoch,
+    /// The sync entry in flight that records the beginning of an epoch.
+    watermark: Option<(AppendId, Epoch)>,
 }
 
 impl PendingWrites {
     /// `durable_epoch` is the epoch that startup has recovered.
     pub(crate) fn new(durable_epoch: Epoch) -> PendingWrites {
-        PendingWrites { entries: VecDeque::new(), promises: VecDeque::new(), durable_epoch }
+        PendingWrites {
+            entries: VecDeque::new(),
+            promises: VecDeque::new(),
+            durable_epoch,
+            watermark: None,
+        }
     }
 
     /// The epoch that a restart would recover.
@@ -47,6 +54,22 @@ impl PendingWrites {
     /// Called when a durable snapshot of this epoch was installed.
     pub(crate) fn note_snapshot(&mut self, epoch: Epoch) {
         self.durable_epoch = epoch;
+    }
+
+    /// Has `append` record that `epoch` has begun, unless another write does so. The next proposal
+    /// would do it too, but a quorum with full disks may have no room for one.
+    pub(crate) fn record_epoch(&mut self, epoch: Epoch, append: impl FnOnce() -> Option<AppendId>) {
+        let written = self.entries.back().map_or(self.durable_epoch, |(_, then)| then.epoch);
+        if written.max(self.durable_epoch) < epoch && self.watermark.is_none() {
+            self.watermark = append().map(|write| (write, epoch));
+        }
+    }
+
+    /// Returns whether the write of [`PendingWrites::record_epoch`] is among those up to `upto`.
+    #[inline]
+    pub(crate) fn on_watermark_durable(&mut self, upto: AppendId) -> bool {
+        let written = self.watermark.take_if(|(write, _)| *write <= upto);
+        written.inspect(|(_, epoch)| self.durable_epoch = self.durable_epoch.max(*epoch)).is_some()
     }
 
     /// Called when an entry was handed to the log.

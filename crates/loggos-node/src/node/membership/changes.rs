@@ -9,6 +9,9 @@
 //! - An epoch is *established* once an accept quorum of its voters durably holds the start of the
 //!   epoch and every retained record before it. Every prepare quorum then includes one of these
 //!   voters, and no former voter is needed. Only then is a change done, and the next one proposed.
+//! - A dead voter beside a full one would prevent that for ever. So three changes need no
+//!   established epoch, because none of them drops a copy that a quorum may need: adding a learner,
+//!   giving a voter's vote to a learner that holds everything, and cancelling a move.
 //! - A learner gets its vote when it holds all that too, and is close behind the leader.
 //! - The responsive voters must form both quorums of the new configuration, the leader among them.
 //! - A voter whose address changes does not count as responsive, because the new address may be
@@ -101,8 +104,9 @@ pub enum ChangeStep {
     Propose(Configuration),
     /// The change takes away the leader's vote, so this member must become the leader first.
     Transfer(NodeId),
-    /// Wait until a quorum of the current voters holds all records from before this epoch.
-    AwaitQuorum,
+    /// Wait until a quorum of the current voters holds all records from before this epoch. This
+    /// voter is one of those that lack some.
+    AwaitVoter(NodeId),
     /// This learner must catch up.
     AwaitLearner(NodeId),
 }
@@ -123,14 +127,18 @@ pub(crate) fn is_established(
 pub(crate) fn next_step(
     current: &Configuration,
     (change, if_epoch): (&MemberChange, Option<Epoch>),
-    leader: NodeId,
+    (leader, cancels_move): (NodeId, bool),
     progress: &impl Fn(NodeId) -> MemberProgress,
 ) -> Result<ChangeStep, ChangeRefusal> {
     let holds = |member: &&Member| progress(member.node).held >= current.epoch;
-    let is_established = is_established(current, progress);
+    let awaited = current.voters().filter(|member| !holds(member));
+    let awaited = awaited.max_by_key(|member| progress(member.node).answers);
+    let awaited = awaited.filter(|_| !is_established(current, progress));
+    let awaited = awaited.filter(|_| !matches!(change, MemberChange::Add(_)));
+    let wait = awaited.map(|member| ChangeStep::AwaitVoter(member.node));
     let mut next = changed(current, change)?;
     if next == *current {
-        return Ok(if is_established { ChangeStep::Done } else { ChangeStep::AwaitQuorum });
+        return Ok(wait.unwrap_or(ChangeStep::Done));
     }
     if if_epoch.is_some_and(|epoch| epoch != current.epoch) {
         return Err(ChangeRefusal::EpochMoved(current.epoch));
@@ -165,8 +173,9 @@ pub(crate) fn next_step(
         let refusal = if answers(&old) { ChangeRefusal::OldVersion } else { ChangeRefusal::Silent };
         return Err(refusal(old.node));
     }
-    if !is_established {
-        return Ok(ChangeStep::AwaitQuorum);
+    let is_swap = promoted.is_some() && next.voters().count() == current.voters().count();
+    if let Some(wait) = wait.filter(|_| !is_swap && !cancels_move) {
+        return Ok(wait);
     }
     if next.member(leader).is_some_and(Member::may_lead) {
         return Ok(ChangeStep::Propose(next));
@@ -178,7 +187,7 @@ pub(crate) fn next_step(
         // later.
         (None, Some(promoted)) => {
             let first = MemberChange::SetVotes { promote: Some(promoted.node), demote: None };
-            next_step(current, (&first, None), leader, progress)
+            next_step(current, (&first, None), (leader, false), progress)
         }
         (None, None) => Err(ChangeRefusal::LastVoter),
     }
@@ -187,10 +196,13 @@ pub(crate) fn next_step(
 /// Applies the extra rules of placement. Replica ids only grow, so a node can tell that its replica
 /// will never be a member. And removing an id that was never added retires it, which cancels a
 /// move: for that, the id is treated as a learner's.
+///
+/// Returns whether the change removes the newest replica. As a learner, that has either never
+/// voted, or has lost its vote without a successor. Every quorum then has a copy of its slots.
 pub(crate) fn prepare_for_move(
     current: &mut Configuration,
     change: &MemberChange,
-) -> Result<(), ChangeRefusal> {
+) -> Result<bool, ChangeRefusal> {
     let is_unused = |id: NodeId| current.next_node().is_some_and(|next| id >= next);
     match change {
         MemberChange::Add(new) if current.member(new.node).is_none() && !is_unused(new.node) => {
@@ -201,7 +213,8 @@ pub(crate) fn prepare_for_move(
         }
         _ => {}
     }
-    Ok(())
+    let is_newest = |id: NodeId| current.next_node().is_some_and(|next| next.0 - 1 == id.0);
+    Ok(matches!(change, MemberChange::Remove(id) if is_newest(*id)))
 }
 
 /// Applies `change` to the configuration, without advancing the epoch.
@@ -316,7 +329,7 @@ mod tests {
                 announced_level: Some(u16::from(state != b'o')),
             }
         };
-        next_step(&current, (&change, Some(EPOCH)), NodeId(1), &progress)
+        next_step(&current, (&change, Some(EPOCH)), (NodeId(1), false), &progress)
     }
 
     fn votes(promote: u16, demote: u16) -> MemberChange {
@@ -343,10 +356,19 @@ mod tests {
     #[test]
     fn former_voter_stays_until_the_new_quorum_holds_everything() {
         let remove = MemberChange::Remove(NodeId(3));
-        assert_eq!(step("VVLV", ".r.r", votes(4, 3)), Ok(ChangeStep::AwaitQuorum));
-        assert_eq!(step("VVLV", ".r.r", remove.clone()), Ok(ChangeStep::AwaitQuorum));
+        assert_eq!(step("VVLV", ".r.r", votes(4, 3)), Ok(ChangeStep::AwaitVoter(NodeId(4))));
+        assert_eq!(step("VVLV", ".r.r", remove.clone()), Ok(ChangeStep::AwaitVoter(NodeId(4))));
         assert_eq!(step("VVLV", ".r..", votes(4, 3)), Ok(ChangeStep::Done));
         assert_eq!(proposed_voters(step("VVLV", ".r..", remove)), [1, 2, 4]);
+    }
+
+    #[test]
+    fn dead_voter_is_replaced_beside_one_that_lacks_records() {
+        let add = MemberChange::Add(member(4, 'L'));
+        assert_eq!(proposed_voters(step("VVV", ".xr", add.clone())), [1, 2, 3]);
+        assert_eq!(step("VVVL", ".xr.", add), Ok(ChangeStep::Done));
+        assert_eq!(proposed_voters(step("VVVL", ".xr.", votes(4, 2))), [1, 3, 4]);
+        assert_eq!(step("VVVL", ".xr.", votes(4, 0)), Ok(ChangeStep::AwaitVoter(NodeId(3))));
     }
 
     #[test]

@@ -5,7 +5,7 @@
 
 use loggos_base::limits::MIB;
 use loggos_base::{Batch, Configuration, Epoch, FEATURE_LEVEL_MAX, Instant, MemberChange, NodeId};
-use loggos_log::Log;
+use loggos_log::{Log, RoomLevel};
 use loggos_paxos::{Core, Role};
 use loggos_protocol::placement::{GroupState, ReplicaProgress};
 use loggos_state::StateMachine;
@@ -86,16 +86,16 @@ impl ChangePlanner<'_> {
         if_epoch: Option<Epoch>,
     ) -> Result<ChangeStep, Rejection> {
         let mut current = self.led_configuration()?;
-        if self.is_placed {
-            prepare_for_move(&mut current, change).map_err(Rejection::Change)?;
-        }
+        let cancels_move =
+            self.is_placed && prepare_for_move(&mut current, change).map_err(Rejection::Change)?;
         if let MemberChange::SetAddress(node, address) = change
             && self.options.new_address_of(*node).is_some_and(|given| given != address)
         {
             return Err(Rejection::Change(ChangeRefusal::AddressGiven(*node)));
         }
         let progress = |node| self.progress_of(now, node);
-        let step = next_step(&current, (change, if_epoch), self.core.id(), &progress);
+        let step =
+            next_step(&current, (change, if_epoch), (self.core.id(), cancels_move), &progress);
         step.map_err(Rejection::Change)
     }
 
@@ -116,6 +116,7 @@ impl ChangePlanner<'_> {
             let peer = status.peers.iter().find(|peer| peer.id == replica);
             peer.map_or(0, |peer| self.core.chosen().0.saturating_sub(peer.chosen.0))
         };
+        let resources = |replica| self.peers.resources(replica).unwrap_or_default();
         let members = current.members.iter().map(|member| ReplicaProgress {
             id: member.node,
             node: identity.node_of(member.node),
@@ -123,6 +124,8 @@ impl ChangePlanner<'_> {
             votes: member.votes,
             answers: progress(member.node).answers,
             is_refused: self.peers.refusal(member.node).is_some(),
+            is_full: resources(member.node).level < RoomLevel::Appends,
+            is_hung: resources(member.node).is_hung,
             lag_slots: lag_slots(member.node),
             holds_all: progress(member.node).held >= current.epoch,
         });

@@ -130,13 +130,13 @@ impl Node {
                     return Err(Rejection::Overloaded);
                 }
             }
-            ChangeStep::AwaitQuorum | ChangeStep::AwaitLearner(_) => self.establish_epoch(now),
+            ChangeStep::AwaitVoter(_) | ChangeStep::AwaitLearner(_) => self.establish_epoch(now),
         }
         Ok(step)
     }
 
-    /// Proposes a no-op if the leader is idle. Members record durably that an epoch has begun only
-    /// when they write a later entry.
+    /// Proposes a no-op if the leader is idle. Members of version 0.3 record durably that an epoch
+    /// has begun only when they write a later entry.
     fn establish_epoch(&mut self, now: Instant) {
         // Skip this when disks are full: callers retry, and the no-ops would use up the reserve.
         if self.core.next_slot() == self.core.chosen().next() && self.log.has_room_for_copies() {

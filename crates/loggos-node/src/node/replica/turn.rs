@@ -81,6 +81,7 @@ impl Node {
         let gives_way = is_full && !self.snapshots.backfill().must_lead(now, &self.log);
         self.core.set_disk_full(now, gives_way);
         self.core.set_disk_hung(is_silent && (is_full || !self.log.takes_any_entry()));
+        self.room.set_is_hung(is_silent);
         self.update_room(now);
         self.tick_if_due(now);
         if self.transfers.awaits_successor() && self.core.is_pre_voting() {
@@ -88,6 +89,8 @@ impl Node {
             self.change_role(now, Role::Candidate);
         }
         self.make_automatic_changes(now);
+        let epoch = self.machine().epoch();
+        self.writes.record_epoch(epoch, || self.log.record_applied());
         let durable_epoch = self.writes.durable_epoch();
         self.member_file.update(io, &self.options, durable_epoch).map_err(NodeFailure::Members)?;
         let extent = self.log.extent(self.peers.durability().initial().life);
@@ -110,6 +113,9 @@ impl Node {
             }
         }
         self.log_reader.poll(io, &mut self.log, &mut self.replies);
+        if self.reread.is_some() {
+            self.reread_slots(io, now);
+        }
         if self.tier().has_work() {
             let now = io.now();
             if let Some(to) = self.tier().advance(io, now) {
@@ -144,6 +150,7 @@ impl Node {
         self.identity().is_blank()
             || self.transfers.awaits_successor()
             || self.room.needs_update(&self.log)
+            || self.reread.is_some()
             || !self.log_reader.is_idle()
             || !self.proposer.compaction.is_idle()
             || (self.leads() && !self.may_propose())
@@ -196,14 +203,18 @@ impl Node {
     pub(crate) fn is_checkpoint_due(&self) -> bool {
         let is_fetching = || self.snapshots.backfill().is_busy();
         !self.upkeep.is_quiet()
-            && !self.founding.is_unwritten()
+            && self.may_checkpoint()
             && self.checkpoints.is_due(&self.log, &self.applier, is_fetching())
     }
 
     /// Starts a last checkpoint before shutdown, if worthwhile. Returns whether one was started.
     pub(crate) fn prepare_stop(&mut self) -> bool {
         self.upkeep.request();
-        !self.founding.is_unwritten()
-            && self.checkpoints.prepare_stop(&mut self.log, &mut self.applier)
+        self.may_checkpoint() && self.checkpoints.prepare_stop(&mut self.log, &mut self.applier)
+    }
+
+    /// A checkpoint must not hide damage from the next startup while slots are still missing.
+    fn may_checkpoint(&self) -> bool {
+        !self.founding.is_unwritten() && self.reread.is_none()
     }
 }

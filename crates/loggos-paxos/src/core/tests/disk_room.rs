@@ -36,7 +36,8 @@ struct Fixture {
 impl Fixture {
     fn new() -> Fixture {
         let accepted = (2..=4).map(|slot| (Slot(slot), OLD, value())).collect();
-        let recovered = Recovered { promised: OLD, chosen: CHOSEN, accepted, truncation: None };
+        let recovered =
+            Recovered { promised: OLD, chosen: CHOSEN, accepted, ..Recovered::default() };
         let mut core = Core::new(config_of(1), recovered, Instant(0), 1).unwrap();
         core.set_full_peers(|id| id != NodeId(1), true);
         let mut test = Fixture { core, now: Instant(0), written: Vec::new() };

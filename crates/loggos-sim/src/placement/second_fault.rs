@@ -1,0 +1,154 @@
+//! Gives a settled cluster a fault that does not end, and takes another member from it.
+//!
+//! Property: while a quorum's records survive and a healthy host can take the replicas, the cluster
+//! moves them there and takes appends, although another member stays full, hung or damaged.
+
+use std::time::Duration;
+
+use loggos_base::limits::{BLOCK_SIZE, ENTRY_HEADER_SIZE};
+use loggos_base::rng::Rng;
+use loggos_base::{GroupId, Instant, NodeId, Slot};
+use loggos_client::Client;
+use loggos_log::DataDir;
+use loggos_log::inspect::inspect;
+use loggos_placement::MapStore;
+use loggos_protocol::placement::{NodeState, PlacedNode};
+use tokio::time::sleep;
+
+use super::checks::{node_of, voting_nodes};
+use super::counts::Count;
+use super::plan::zone;
+use super::settling;
+use super::workload::Workload;
+use super::world::{Shared, World, retry, wait_until_clear};
+use crate::checks::Violation;
+use crate::plan::{millis, pick};
+
+const REPLACED_WITHIN: Duration = Duration::from_mins(3);
+const FILLED_WITHIN: Duration = Duration::from_secs(30);
+
+pub(super) async fn run(
+    shared: &Shared,
+    client: &Client,
+    workload: &Workload,
+    rng: &mut Rng,
+) -> Result<(), Violation> {
+    let Some((group, leaver, other)) = choose_victims(&shared.borrow(), rng) else { return Ok(()) };
+    let outcome = pick(
+        rng,
+        &[
+            Count::RepairedBesideFull,
+            Count::DrainedBesideFull,
+            Count::RepairedBesideDamage,
+            Count::HungReplaced,
+        ],
+    );
+    match outcome {
+        Count::HungReplaced => {
+            shared.borrow_mut().node_mut(leaver).io.disk.stand_still(Instant(u64::MAX / 2));
+        }
+        Count::RepairedBesideDamage => {
+            let mut world = shared.borrow_mut();
+            world.crash(other, true, millis(rng, 200, 1000));
+            if !flip_chosen_entry(&mut world, group, (leaver, other), rng) {
+                return Ok(());
+            }
+            world.destroy_host_of(leaver);
+        }
+        Count::RepairedBesideFull => {
+            fill_disk(shared, group, other, rng).await;
+            shared.borrow_mut().destroy_host_of(leaver);
+        }
+        _ => {
+            fill_disk(shared, group, other, rng).await;
+            shared.borrow_mut().node_mut(leaver).may_leave = true;
+            let (store, nodes) = (MapStore::new(client, &shared.borrow().map()), [leaver]);
+            retry("drain a node beside a full one", || store.drain(&nodes)).await?;
+        }
+    }
+    shared.borrow_mut().note(outcome, format!("node {leaver} must leave, beside node {other}"));
+    wait_until_clear(shared, REPLACED_WITHIN, |world| {
+        let (group, _) = world.map().placements().find(|&(group, route)| {
+            let mut members = world.checker.group(group).newest().members.iter();
+            // A hung voter of the control group stays if that group is on every node.
+            let is_spare = |node: &PlacedNode| {
+                node.state == NodeState::Active && !route.nodes.contains(&node.id)
+            };
+            let may_stay =
+                outcome == Count::HungReplaced && !world.map().nodes.iter().any(is_spare);
+            route.stage.is_founded() && !may_stay && members.any(|member| node_of(member) == leaver)
+        })?;
+        Some(format!("group {group} still has a member on node {leaver}"))
+    })
+    .await?;
+    workload.require_progress(shared).await?;
+
+    for id in [leaver, other] {
+        let mut world = shared.borrow_mut();
+        let now = world.nodes[&id].clock.read(world.now());
+        world.node_mut(id).io.disk.set_capacity(u64::MAX);
+        world.node_mut(id).io.disk.speed_up(now);
+    }
+    settling::settle(shared).await
+}
+
+/// A group, a voter whose replicas have another place, and a voter in another zone.
+fn choose_victims(world: &World, rng: &mut Rng) -> Option<(GroupId, NodeId, NodeId)> {
+    let group = GroupId(rng.below(world.plan.groups.into()) as u16);
+    let (voters, dispensable) =
+        (voting_nodes(world.checker.group(group).newest()), world.dispensable());
+    let leaver = *voters.iter().find(|id| dispensable.contains(id))?;
+    let others = voters.into_iter().filter(|id| zone(*id) != zone(leaver));
+    // A full node that has a neighbour in its zone is relieved before the second fault.
+    let other = others.min_by_key(|id| dispensable.contains(id))?;
+    (!world.plan.is_calm).then_some((group, leaver, other))
+}
+
+/// Takes the disk's free space, and lets the node fall behind.
+async fn fill_disk(shared: &Shared, group: GroupId, id: NodeId, rng: &mut Rng) {
+    let is_filling = |world: &World| {
+        let has_room = world.nodes[&id].replica(group).is_some_and(|of| of.log().has_room());
+        has_room.then(String::new)
+    };
+    let used = shared.borrow().nodes[&id].io.disk.used_bytes();
+    shared.borrow_mut().node_mut(id).io.disk.set_capacity(used);
+    drop(wait_until_clear(shared, FILLED_WITHIN, is_filling).await);
+    sleep(millis(rng, 0, 5000)).await;
+}
+
+/// Flips a bit in one of the stopped node's recent entries. Its log must show that the slot is
+/// chosen, and a voter other than `leaver` must have applied it. Returns whether there is one.
+fn flip_chosen_entry(
+    world: &mut World,
+    group: GroupId,
+    (leaver, id): (NodeId, NodeId),
+    rng: &mut Rng,
+) -> bool {
+    let Ok(restarted) = world.nodes[&id].open_copy(&world.plan, group) else { return false };
+    let third = world.select(|node| node.id != id && !world.on_host_of(leaver).contains(&node.id));
+    let applied = third.iter().filter_map(|id| world.nodes[id].replica(group));
+    let applied = applied.map(|replica| replica.watermarks().applied).max().unwrap_or_default();
+    let last = applied.min(restarted.watermarks().applied);
+    let (slot, mut value) = (Slot(last.0.saturating_sub(rng.below(4))), Vec::new());
+    let disk = &mut world.node_mut(id).io.disk;
+    drop(inspect(&mut disk.after_power_cut(), &mut |found| {
+        if (found.group, found.slot) == (group, slot) {
+            value = found.value.to_vec();
+        }
+    }));
+    let folder = DataDir::group_folder(group);
+    for file in disk.file_names().into_iter().filter(|name| name.starts_with(&folder)) {
+        let bytes = disk.file_bytes(&file).expect("it has been listed");
+        let holds = |at: &usize| {
+            bytes[*at..].get(ENTRY_HEADER_SIZE..).is_some_and(|rest| rest.starts_with(&value))
+        };
+        if let Some(at) =
+            (0..bytes.len()).step_by(BLOCK_SIZE).find(holds).filter(|_| !value.is_empty())
+        {
+            let within = rng.below((ENTRY_HEADER_SIZE + value.len()) as u64);
+            disk.flip_at(&file, at as u64 + within, rng.below(8) as u32);
+            return true;
+        }
+    }
+    false
+}
