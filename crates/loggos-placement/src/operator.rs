@@ -44,7 +44,13 @@ pub async fn turn_on(client: &Client, settings: Settings) -> Result<ClusterMap, 
     }
     check_members(&status, client.group_count().await?, settings)?;
     for member in &status.members {
-        client.status_of_member(NodeId(member.id)).await?;
+        if client.status_of_member(NodeId(member.id)).await?.disk_full {
+            return Err(refused(format!(
+                "the disk of node {} is full, and placement needs space for its map: trim logs or \
+                 free space first, or add a member by hand",
+                member.id
+            )));
+        }
     }
     client.allow_placement().await?;
     let mut seed = new_seed(client, &status, settings).await?;

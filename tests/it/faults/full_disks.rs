@@ -102,6 +102,15 @@ fn node_starts_after_a_torn_write_on_a_disk_that_another_file_has_filled() {
 }
 
 #[test]
+fn placement_is_not_turned_on_without_space_for_its_map() {
+    let Some(small) = OnSmallDisks::start(3, DISK_BYTES / 2) else { return };
+    small.fill();
+    let refusal = small.cluster.command("cluster set --replicas 3").unwrap_err();
+    assert!(refusal.contains("placement needs space for its map"), "{refusal}");
+    assert!(small.cluster.command("host list").unwrap_err().contains("placement is off"));
+}
+
+#[test]
 fn trim_heals_disks_that_another_file_has_filled_also_after_a_restart() {
     let Some(mut small) = OnSmallDisks::start(3, DISK_BYTES) else { return };
     append(&small.cluster, 0..45);
