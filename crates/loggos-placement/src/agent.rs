@@ -116,13 +116,15 @@ impl<M: Machine> Agent<M> {
     async fn report(&mut self, client: &Client, map: &ClusterMap) -> Result<(), ClientError> {
         let (store, board) = (MapStore::new(client, map), self.keeper.board());
         let missed = self.keeper.missed_founders(self.founder_incarnation);
+        // A host that was cloned from this node's image must not relabel it.
+        let is_original = !board.may_be_copy();
         let report = NodeReport {
             node: self.node,
             incarnation: board.identity().incarnation,
             founder_incarnation: self.founder_incarnation,
             address: map.node(self.node).map(|own| own.address.clone()),
-            host: self.options.host.clone(),
-            zone: self.options.zone.clone(),
+            host: self.options.host.clone().filter(|_| is_original),
+            zone: self.options.zone.clone().filter(|_| is_original),
             free_bytes: self.machine.free_bytes(),
             replica_count: board.replicas().len(),
             replicas: [self.unsettled(map), missed].concat(),

@@ -20,6 +20,8 @@ struct State {
     members: Vec<(NodeId, String)>,
     /// Whether an errand has found no courier.
     wants_courier: bool,
+    /// Whether a peer has reached this process at the node's address.
+    was_dialled: bool,
     /// The first seed that an operator has sent.
     seed: Option<Seed>,
     /// For each group, the last replica that was opened or found to be lost.
@@ -45,8 +47,8 @@ pub struct Board(Arc<Shared>);
 
 impl Board {
     pub(crate) fn new(identity: Identity) -> Board {
-        let (map, members, wants_courier, seed, conditions) = Default::default();
-        let state = State { identity, map, members, wants_courier, seed, conditions };
+        let (map, members, wants_courier, was_dialled, seed, conditions) = Default::default();
+        let state = State { identity, map, members, wants_courier, was_dialled, seed, conditions };
         let (generation, wake, courier) = Default::default();
         Board(Arc::new(Shared { state: Mutex::new(state), generation, wake, courier }))
     }
@@ -138,6 +140,17 @@ impl Board {
     /// Whether placement is on, and the log of some replica has yet to open.
     pub fn is_opening(&self) -> bool {
         self.replicas().iter().any(|replica| replica.condition == ReplicaCondition::Opening)
+    }
+
+    pub(super) fn note_dialled(&self) {
+        self.state().was_dialled = true;
+    }
+
+    /// Whether this process may be a copy of the node, which its peers have yet to reject.
+    pub fn may_be_copy(&self) -> bool {
+        use ReplicaCondition::{Opening, Serving};
+        let has_peers = self.replicas().iter().any(|of| matches!(of.condition, Opening | Serving));
+        has_peers && !self.state().was_dialled
     }
 
     pub(crate) fn offer(&self, seed: Seed) {
