@@ -126,7 +126,7 @@ impl EmbeddedOptions {
         let member = (identity.cluster.as_str(), identity.node);
         let security = NodeSecurity::load(&self.security(), member, listen.exposed());
         let security = security.map_err(RunError::setup)?;
-        let client = security.credentials().client_options();
+        let client = security.client_options();
         Ok(NodePlan {
             pipes: Default::default(),
             data: self.data.clone(),

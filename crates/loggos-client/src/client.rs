@@ -213,7 +213,7 @@ impl Client {
         options: ClientOptions,
     ) -> Client {
         let targets = map.nodes.iter().map(|node| &node.address).chain(more_targets);
-        let client = Client::unconnected(targets.cloned().collect(), options, false);
+        let client = Client::unconnected(targets.cloned().collect(), options.for_control(), false);
         client.inner.addresses.bind(map.cluster);
         client.inner.group_count.get_or_init(|| map.control_group().0);
         client

@@ -124,6 +124,9 @@ pub use appending::chain::AppendChain;
 pub use client::{Appended, Client};
 #[cfg(feature = "tls")]
 pub use loggos_tls::{Certificates, TlsError, TlsFiles};
+#[cfg(feature = "tokio")]
+#[doc(hidden)]
+pub use network::root_tokens::RootTokens;
 #[cfg(feature = "tls")]
 pub use network::tls::Tls;
 #[cfg(feature = "tokio")]

@@ -15,6 +15,8 @@ pub mod pipe;
 pub(crate) mod probe;
 pub(crate) mod reused_buffer;
 #[cfg(feature = "tokio")]
+pub(crate) mod root_tokens;
+#[cfg(feature = "tokio")]
 pub(crate) mod route;
 #[cfg(feature = "tokio")]
 pub(crate) mod session;

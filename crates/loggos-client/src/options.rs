@@ -9,7 +9,8 @@ use loggos_protocol::{
 
 use crate::error::ClientError;
 use crate::network::connection::INFLIGHT_MAX;
-use crate::network::transport::{Restoring, Tcp, Transport};
+use crate::network::root_tokens::RootTokens;
+use crate::network::transport::{Purpose, Special, Tcp, Transport};
 
 /// The configuration of a client.
 #[derive(Clone, Debug)]
@@ -82,7 +83,26 @@ impl ClientOptions {
     #[doc(hidden)]
     #[must_use]
     pub fn for_restore(self) -> ClientOptions {
-        ClientOptions { transport: Arc::new(Restoring(self.transport)), ..self }
+        self.with_purpose(Purpose::Restore)
+    }
+
+    /// The options of a client that inspects or repairs the cluster, and so may use the connections
+    /// that nodes reserve for that.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn for_control(self) -> ClientOptions {
+        self.with_purpose(Purpose::Control)
+    }
+
+    /// The options of a node's own client, which presents whichever root token a member accepts.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_root_tokens(self, tokens: Arc<RootTokens>) -> ClientOptions {
+        self.with_purpose(Purpose::Node(tokens))
+    }
+
+    fn with_purpose(self, purpose: Purpose) -> ClientOptions {
+        ClientOptions { transport: Arc::new(Special(self.transport, purpose)), ..self }
     }
 
     pub(crate) fn validate(&self) -> Result<(), ClientError> {

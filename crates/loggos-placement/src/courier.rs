@@ -74,7 +74,7 @@ impl Courier {
         addresses: Vec<String>,
         options: &ClientOptions,
     ) -> Result<Courier, ClientError> {
-        let cluster = Client::connect(&addresses, options.clone()).await?;
+        let cluster = Client::connect(&addresses, options.clone().for_control()).await?;
         Ok(Courier { addresses, has_map: false, local: cluster.clone(), cluster })
     }
 

@@ -115,6 +115,19 @@ impl Codecs {
     const UNCOMMITTED: u16 = 0x01;
     /// The upper byte is the last one of a hello, and earlier versions ignore it.
     const RESTORING: u16 = 0x100;
+    const CONTROL: u16 = 0x200;
+
+    /// Adds the flag that the client inspects or repairs the cluster.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn for_control(self) -> Codecs {
+        Codecs(self.0 | Codecs::CONTROL)
+    }
+
+    #[doc(hidden)]
+    pub fn is_for_control(self) -> bool {
+        self.0 & Codecs::CONTROL != 0
+    }
 
     /// Adds the flag that the client is a restore, which a partly restored group serves.
     #[doc(hidden)]

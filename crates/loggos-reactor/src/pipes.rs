@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
 use loggos_base::{ClusterId, GroupId};
 use loggos_client::pipe::{ClientEnd, NodeEnd, pipe};
-use loggos_client::{Dialing, Transport};
+use loggos_client::{Dialing, RootTokens, Transport};
 use loggos_io::ConnId;
 use loggos_sys::shared::Waker;
 
@@ -85,6 +85,10 @@ impl Transport for PipeTransport {
 
     fn dial_group(&self, target: String, group: GroupId) -> Dialing {
         self.sockets.dial_group(target, group)
+    }
+
+    fn root_tokens(&self) -> Option<&RootTokens> {
+        self.sockets.root_tokens()
     }
 
     fn own_cluster(&self) -> Option<ClusterId> {

@@ -22,7 +22,7 @@ use super::members::Member as NamedMember;
 use super::placement::{self, HOW_TO_JOIN, cached_map};
 use crate::cli::args::{ChangeArgs, ClusterCommand, MemberCommand};
 use crate::cli::client::confirm;
-use crate::cli::client::targets::connect;
+use crate::cli::client::targets::connect_for_control;
 use crate::cli::error::{CliError, Exit};
 use crate::cli::options::JoinOptions;
 use crate::cli::output::{Output, write_rows};
@@ -50,7 +50,9 @@ pub(crate) fn run(command: &MemberCommand) -> Result<(), CliError> {
         }])
     };
     match command {
-        MemberCommand::List { target, json } => list(&connect(target)?, Output::stdout(), *json),
+        MemberCommand::List { target, json } => {
+            list(&connect_for_control(target)?, Output::stdout(), *json)
+        }
         MemberCommand::Add { new, role, change: args } => change(args, |client| {
             Ok(MemberChange::steps_to_add(identify(client, new, role.role())?))
         }),
@@ -76,7 +78,7 @@ pub(crate) fn run_cluster(command: &ClusterCommand) -> Result<(), CliError> {
             super::tier::configure(tier, change)
         }
         ClusterCommand::Set { placement: settings, change, .. } if !settings.is_empty() => {
-            let client = connect(&change.target)?;
+            let client = connect_for_control(&change.target)?;
             if settings.replicas.is_some() && matches!(cached_map(&client), Ok(None)) {
                 announce_compaction(&client, "`loggos cluster upgrade --finalize`");
             }
@@ -97,13 +99,14 @@ pub(crate) fn run_cluster(command: &ClusterCommand) -> Result<(), CliError> {
             })
         }
         ClusterCommand::ConfirmClock { target } => {
-            let confirmed = connect(target)?.block_on(async |client| client.confirm_clock().await);
+            let confirmed =
+                connect_for_control(target)?.block_on(async |client| client.confirm_clock().await);
             confirmed.map_err(|error| CliError::operation(&error))?;
             note!("The cluster follows the clocks of its members.");
             Ok(())
         }
         ClusterCommand::Upgrade { finalize: false, change: args, .. } => {
-            let client = connect(&args.target)?;
+            let client = connect_for_control(&args.target)?;
             announce_compaction(&client, "--finalize");
             list(&client, Output::stdout(), args.json)
         }
@@ -133,7 +136,7 @@ fn finalize(args: &ChangeArgs, is_confirmed: bool) -> Result<(), CliError> {
     if topics.is_empty() {
         return Ok(());
     }
-    let permitted = connect(&args.target)?
+    let permitted = connect_for_control(&args.target)?
         .block_on(async |client| Operator::new(client, None).await?.permit_cleaning(&topics).await);
     permitted.map_err(|error| {
         CliError::unknown(format!("{error}; repeat the command to compact the remaining topics"))
@@ -190,7 +193,7 @@ fn apply(
     args: &ChangeArgs,
     steps: impl FnOnce(&Client) -> Result<Vec<MemberChange>, CliError>,
 ) -> Result<(), CliError> {
-    let client = connect(&args.target)?;
+    let client = connect_for_control(&args.target)?;
     let options = ChangeOptions { if_epoch: args.if_epoch.map(Epoch), wait: args.wait };
     let (began, mut lines) = (Instant::now(), 0);
     let on_wait = |group: GroupId, text: &str| {

@@ -14,7 +14,7 @@ use loggos_protocol::placement::{ClusterMap, NodeState, Settings};
 use serde_json::json;
 
 use crate::cli::args::{GroupCommand, HostCommand, PlacementSettingsArgs};
-use crate::cli::client::targets::connect;
+use crate::cli::client::targets::connect_for_control;
 use crate::cli::error::CliError;
 use crate::cli::output::Output;
 
@@ -29,18 +29,16 @@ const GROUP_POLL_INTERVAL: Duration = Duration::from_millis(250);
 pub(crate) fn run_host(command: &HostCommand) -> Result<(), CliError> {
     match command {
         HostCommand::List(args) => listing::hosts(args),
-        HostCommand::Drain(args) => {
-            connect(&args.target)?.block_on(async |client| moves::drain(client, args).await)
-        }
+        HostCommand::Drain(args) => connect_for_control(&args.target)?
+            .block_on(async |client| moves::drain(client, args).await),
     }
 }
 
 pub(crate) fn run_group(command: &GroupCommand) -> Result<(), CliError> {
     match command {
         GroupCommand::List(args) => listing::groups(args),
-        GroupCommand::Move(args) => {
-            connect(&args.target)?.block_on(async |client| moves::move_group(client, args).await)
-        }
+        GroupCommand::Move(args) => connect_for_control(&args.target)?
+            .block_on(async |client| moves::move_group(client, args).await),
     }
 }
 

@@ -28,11 +28,20 @@ pub(crate) fn connect(args: &TargetArgs) -> Result<Client, CliError> {
     connect_with(args, |options| options)
 }
 
-/// As [`connect`], also where the cluster is not founded yet.
+/// As [`connect`], for a command that must work while clients use up the nodes' connections.
+pub(crate) fn connect_for_control(args: &TargetArgs) -> Result<Client, CliError> {
+    connect_with(args, ClientOptions::for_control)
+}
+
+/// As [`connect_for_control`], also where the cluster is not founded yet.
 pub(crate) fn connect_to_blank(args: &TargetArgs) -> Result<Client, CliError> {
     // The founding node replies only after every member has responded, so allow a long silence.
     let stall_timeout = args.timeout;
-    connect_with(args, |options| ClientOptions { allow_blank: true, stall_timeout, ..options })
+    connect_with(args, |options| ClientOptions {
+        allow_blank: true,
+        stall_timeout,
+        ..options.for_control()
+    })
 }
 
 /// Whether the node that has sent `status` is a witness.

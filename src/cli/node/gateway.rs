@@ -90,7 +90,10 @@ pub(crate) fn run(args: &GatewayArgs) -> Result<(), CliError> {
     look_up(&args.target, LOOK_UP_MAX)?;
     let options = GatewayOptions {
         targets: args.target.iter().map(ToString::to_string).collect(),
-        client: client_options(&credentials),
+        client: ClientOptions {
+            cluster: credentials.cluster.clone(),
+            ..credentials.client_options()
+        },
         https,
         ..GatewayOptions::default()
     };
@@ -119,10 +122,6 @@ pub(crate) fn extra_options(
     extra.compression = compression;
     extra.allowed_origins = origins.to_vec();
     extra
-}
-
-fn client_options(credentials: &Credentials) -> ClientOptions {
-    ClientOptions { cluster: credentials.cluster.clone(), ..credentials.client_options() }
 }
 
 /// Returns an address of the node or its gateways that is not on loopback, if there is one.
@@ -187,7 +186,8 @@ pub(crate) fn start_beside_node(
     extra: &ExtraOptions,
 ) -> Result<Gateways, CliError> {
     let own = node.listen.reached_at();
-    let mut client = client_options(&security.credentials());
+    let mut client =
+        ClientOptions { cluster: Some(security.cluster().to_owned()), ..security.client_options() };
     let addresses = node.address.into_iter().chain([own.clone()]).collect();
     client.transport = node.pipes.transport(addresses, node.cluster, client.transport);
     let targets = std::iter::once(own.clone()).chain(others);

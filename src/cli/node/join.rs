@@ -86,7 +86,7 @@ impl<'a> Joiner<'a> {
             address,
             wanted,
             incarnation: Incarnation::generate(random, FEATURE_LEVEL_MAX),
-            client: security.credentials().client_options(),
+            client: security.client_options(),
         })
     }
 

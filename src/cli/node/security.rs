@@ -4,8 +4,10 @@
 
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use loggos_base::{GroupId, NodeId, Secret};
+use loggos_client::{ClientOptions, RootTokens};
 use loggos_gateway::HttpsOptions;
 use loggos_node::server::{AccessOptions, hash_secret};
 use loggos_security::{Credentials, Reloader, TlsMode, TlsOptions};
@@ -136,6 +138,8 @@ pub(crate) struct NodeSecurity {
     cluster: String,
     reloader: Option<Reloader>,
     root: Vec<Secret>,
+    /// The same tokens, shared by the clients inside this process.
+    presented: Arc<RootTokens>,
     is_exposed: bool,
 }
 
@@ -167,7 +171,8 @@ impl NodeSecurity {
         for path in args.root_token_file.iter().chain(&args.tls_key) {
             check_private(path, args.insecure)?;
         }
-        Ok(NodeSecurity { args: args.clone(), cluster, reloader, root, is_exposed })
+        let presented = Arc::new(RootTokens::new(root.clone()));
+        Ok(NodeSecurity { args: args.clone(), cluster, reloader, root, presented, is_exposed })
     }
 
     /// The directories in which this node accepts a tier.
@@ -214,13 +219,18 @@ impl NodeSecurity {
         Some(HttpsOptions { certificates: self.certificates()?, is_required, verifies_clients })
     }
 
-    /// The credentials for clients inside this process, which connect the way the node does.
-    pub(crate) fn credentials(&self) -> Credentials {
-        Credentials {
+    pub(crate) fn cluster(&self) -> &str {
+        &self.cluster
+    }
+
+    /// The options for clients inside this process, which connect the way the node does.
+    pub(crate) fn client_options(&self) -> ClientOptions {
+        let credentials = Credentials {
             certificates: self.certificates().filter(|_| self.args.tls_mode != TlsMode::Allow),
             cluster: Some(self.cluster.clone()),
             // While anonymous clients are allowed, another member may not know the root token.
             token: self.root.first().filter(|_| !self.args.allow_anonymous).cloned(),
-        }
+        };
+        credentials.client_options().with_root_tokens(self.presented.clone())
     }
 }

@@ -221,18 +221,18 @@ pub(crate) fn run(
             nodes,
             &options.data,
             join,
-            security.credentials().client_options(),
+            security.client_options(),
         )?;
     }
     if let Some(file) = &options.init_file {
-        bootstrap::found_in_background(file, &identity, security.credentials().client_options())?;
+        bootstrap::found_in_background(file, &identity, security.client_options())?;
     }
     let scheme = if security.https().is_some() { "https" } else { "http" };
     let plan = NodePlan {
         pipes,
         addresses: options.addresses.iter().map(|of| (of.node, of.address.to_string())).collect(),
         agent: AgentOptions {
-            client: security.credentials().client_options(),
+            client: security.client_options(),
             targets: options.placement.join.iter().map(ToString::to_string).collect(),
             host: options.placement.host.clone(),
             zone: options.placement.zone.clone(),

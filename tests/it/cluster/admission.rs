@@ -12,7 +12,7 @@ use loggos_client::{ClientOptions, ReadLevel, ReadOptions, RefuseReason};
 use rustix::fs::{CWD, FileType, Mode, mknodat};
 use rustix::process::{Pid, Resource, Rlimit, prlimit};
 
-use crate::harness::{Cluster, TEST_TIMEOUT, handshake, read_all, wait_for};
+use crate::harness::{Cluster, TEST_TIMEOUT, handshake, read_all, run, wait_for};
 
 /// Whether the other side closes the connection.
 fn is_closed(stream: &mut TcpStream, within: Duration) -> bool {
@@ -25,10 +25,10 @@ fn is_closed(stream: &mut TcpStream, within: Duration) -> bool {
 
 #[test]
 fn idle_clients_and_silent_strangers_do_not_shut_out_the_peers_of_any_group() {
-    // Enough files for few connections (and 64 files besides): 40 clients of each group, and 20
+    // Enough files for few connections (and 64 files besides): 36 clients of each group, and 20
     // strangers.
     const LIMIT: &str = "ulimit -n 384";
-    const CLIENTS_MAX: usize = 40;
+    const CLIENTS_MAX: usize = 36;
     const STRANGERS_MAX: usize = 20;
     let mut cluster = Cluster::formatted_with(3, &["--groups", "2"]);
     cluster.start_node_under(0, LIMIT, &[]);
@@ -60,6 +60,8 @@ fn idle_clients_and_silent_strangers_do_not_shut_out_the_peers_of_any_group() {
     for (_, answer) in &clients {
         assert!(matches!(answer, Ok(_) | Err(RefuseReason::TooManyConnections)), "{answer:?}");
     }
+    let status = run(&["status", "--check", "healthy", "--target", &address]);
+    assert!(status.status.success(), "an operator still gets in: {status:?}");
     let connect = || TcpStream::connect(&address).expect("the node listens");
     let mut strangers: Vec<TcpStream> = (0..20 * STRANGERS_MAX).map(|_| connect()).collect();
     assert!(is_closed(&mut strangers[0], TEST_TIMEOUT), "the oldest makes room");

@@ -168,6 +168,46 @@ fn replica_moves_away_and_back_with_tls_and_forgets_no_revocation() {
     }
 }
 
+#[test]
+fn groups_exchange_mail_at_every_step_of_a_root_token_rotation() {
+    let folder = scratch_dir();
+    let keys = secure::Keys::make(folder.path().join("keys"), "test", 3);
+    secure::choose(Some(&keys));
+    let mut cluster = Cluster::start_with(3, &FORMAT, &[]);
+    wait_for("placement is on", || cluster.command("cluster set --replicas 3 --groups 6").ok());
+    wait_for_replicas(&cluster, &[6; 3]);
+    let (old, new) = (keys.root().expose().to_owned(), "n".repeat(40));
+    let write = |text: &str| std::fs::write(keys.file("root.token"), text).unwrap();
+    for (tokens, of_clients) in [(format!("{new}\n{old}"), &old), (new.clone(), &new)] {
+        for index in 0..3 {
+            cluster.kill_node(index);
+            write(&tokens);
+            cluster.start_node(index);
+            cluster.nodes[index].wait_for_log("serving");
+            write(of_clients);
+            let name = format!("token-{}-{index}", tokens.len());
+            wait_for("every group has the token", || {
+                drop(cluster.command(&format!("token create {name} --allow admin")));
+                cluster.command(&format!("token revoke {name}")).ok()
+            });
+            wait_for("all nodes report", || cluster.command("status --check healthy").ok());
+        }
+    }
+}
+
+#[test]
+fn clone_does_not_relabel_its_original() {
+    let mut cluster = placed_and_stopped();
+    (0..3).for_each(|index| cluster.start_node(index));
+    wait_for("all nodes report", || cluster.command("status --check healthy").ok());
+    let clone = cluster.add_copy_of(2);
+    let address = cluster.nodes[clone].address.clone();
+    cluster.start_node_with(clone, &["--listen", &address, "--host", "clone", "--zone", "other"]);
+    assert_eq!(cluster.nodes[clone].wait().code(), Some(11));
+    let hosts = cluster.command("host list").unwrap();
+    assert!(!hosts.contains("clone") && !hosts.contains("other"), "{hosts}");
+}
+
 /// Recovers the stopped nodes with these indexes. The last one repeats the command.
 fn recover(cluster: &Cluster, survivors: &[usize], abandoned: &str) {
     let recover = |index: usize, flags: &[&str]| {

@@ -2,7 +2,7 @@
 
 use std::io;
 
-use loggos_protocol::{Codecs, RefuseReason, Welcome};
+use loggos_protocol::{Codecs, RefuseReason, Secret, Welcome};
 use tokio::io::AsyncWriteExt;
 
 use crate::error::ClientError;
@@ -35,6 +35,30 @@ pub(crate) async fn connect<T>(
     destination: &Destination,
     inflight_max: usize,
 ) -> Result<(Stream, ClientConnection<T>, Welcome), OpenError> {
+    let Destination { transport, token, .. } = destination;
+    let mut rejection = None;
+    if let Some((roots, token)) = transport.root_tokens().zip(token.as_ref()) {
+        for (index, token) in roots.candidates(token) {
+            match connect_with(route, destination, Some(token), inflight_max).await {
+                Err(error @ OpenError::Refused { reason: RefuseReason::Unauthenticated, .. }) => {
+                    rejection = Some(error);
+                }
+                outcome => return outcome.inspect(|_| roots.on_accepted(index)),
+            }
+        }
+    }
+    match rejection {
+        Some(error) => Err(error),
+        None => connect_with(route, destination, token.clone(), inflight_max).await,
+    }
+}
+
+async fn connect_with<T>(
+    route: &Route,
+    destination: &Destination,
+    token: Option<Secret>,
+    inflight_max: usize,
+) -> Result<(Stream, ClientConnection<T>, Welcome), OpenError> {
     let failed = |error: &dyn std::fmt::Display| OpenError::Failed(format!("{route}: {error}"));
     let broken = |error: io::Error| {
         // If the node rejects the client's certificate, its alert arrives only after the client has
@@ -49,20 +73,19 @@ pub(crate) async fn connect<T>(
             _ => failed(&error),
         }
     };
-    let Destination { transport, cluster, group, token, .. } = destination;
+    let Destination { transport, cluster, group, .. } = destination;
     let dialled = Stream::open(&**transport, route.address(), *group).await;
     let mut stream = dialled.map_err(broken)?;
     let is_in_process = matches!(stream.reader, Reader::Pipe(_)) && route.relayed_to().is_none();
     let codecs = if is_in_process { Codecs::BUILT_IN.in_process() } else { Codecs::BUILT_IN };
     let codecs = if destination.reads_uncommitted { codecs.with_uncommitted() } else { codecs };
-    let codecs = if transport.is_restoring() { codecs.restoring() } else { codecs };
     let mut connection = ClientConnection::with_codecs(
         *cluster,
         *group,
-        token.clone(),
+        token,
         route.relayed_to(),
         inflight_max,
-        codecs.with_gaps().with_added_groups(),
+        transport.add_purpose(codecs.with_gaps().with_added_groups()),
     );
     let hello = connection.take_output(Vec::new());
     stream.writer.write_all(&hello).await.map_err(|error| failed(&error))?;

@@ -14,13 +14,14 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::{Poll, ready};
 
 use bytes::{Bytes, BytesMut};
-use loggos_protocol::{ClusterDigest, Compression, GroupId, Secret};
+use loggos_protocol::{ClusterDigest, Codecs, Compression, GroupId, Secret};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio::sync::oneshot;
 use tokio::sync::watch;
 
 use crate::network::pipe::ClientEnd;
+use crate::network::root_tokens::RootTokens;
 
 /// The two directions of a connection.
 pub struct Connection {
@@ -146,10 +147,16 @@ pub trait Transport: Debug + Send + Sync {
         None
     }
 
-    /// Whether the client is a restore, which a partly restored cluster serves.
+    /// Adds the flags with which the client states a special purpose in its hello.
     #[doc(hidden)]
-    fn is_restoring(&self) -> bool {
-        false
+    fn add_purpose(&self, flags: Codecs) -> Codecs {
+        flags
+    }
+
+    /// The root tokens of the node that this process runs.
+    #[doc(hidden)]
+    fn root_tokens(&self) -> Option<&RootTokens> {
+        None
     }
 
     /// Draws the number that identifies a new client's sessions and key changes. Only a simulated
@@ -223,11 +230,18 @@ impl Transport for Tcp {
     }
 }
 
-/// The transport of a restore.
+/// The transport of a client with a special purpose.
 #[derive(Debug)]
-pub(crate) struct Restoring(pub Arc<dyn Transport>);
+pub(crate) struct Special(pub Arc<dyn Transport>, pub Purpose);
 
-impl Transport for Restoring {
+#[derive(Debug)]
+pub(crate) enum Purpose {
+    Restore,
+    Control,
+    Node(Arc<RootTokens>),
+}
+
+impl Transport for Special {
     fn dial(&self, target: String) -> Dialing {
         self.0.dial(target)
     }
@@ -236,8 +250,16 @@ impl Transport for Restoring {
         self.0.dial_group(target, group)
     }
 
-    fn is_restoring(&self) -> bool {
-        true
+    fn add_purpose(&self, flags: Codecs) -> Codecs {
+        self.0.add_purpose(match self.1 {
+            Purpose::Restore => flags.restoring(),
+            Purpose::Control => flags.for_control(),
+            Purpose::Node(_) => flags,
+        })
+    }
+
+    fn root_tokens(&self) -> Option<&RootTokens> {
+        if let Purpose::Node(tokens) = &self.1 { Some(tokens) } else { self.0.root_tokens() }
     }
 
     fn draw_client_nonce(&self) -> u128 {

@@ -20,7 +20,7 @@ use loggos_base::Instant;
 use loggos_base::limits::MEMBERS_MAX;
 use loggos_io::ConnId;
 
-use super::{CLIENTS_MAX, CONNECTIONS_MAX, HANDSHAKES_MAX, PEER_CONNECTIONS_RESERVED};
+use super::{CLIENTS_MAX, CONNECTIONS_MAX, CONTROL_MAX, HANDSHAKES_MAX, PEER_CONNECTIONS_RESERVED};
 
 /// The period over which [`LOGGED_MAX`] counts.
 const LOG_PERIOD: Duration = Duration::from_secs(1);
@@ -36,6 +36,8 @@ const CONNECTIONS_PER_PEER: usize = 3;
 pub struct ConnectionLimits {
     /// The maximum number of clients at a time.
     pub clients_max: usize,
+    /// How many more are admitted if they inspect or repair the cluster.
+    pub control_max: usize,
     /// The maximum number of connections whose handshake is pending.
     pub handshakes_max: usize,
 }
@@ -48,9 +50,10 @@ impl ConnectionLimits {
         let handshakes_max = HANDSHAKES_MAX.min(connections_max / 4).max(1);
         let needed = CONNECTIONS_PER_PEER * members.saturating_sub(1);
         let reserved = PEER_CONNECTIONS_RESERVED.min(connections_max / 4).max(needed);
-        let clients_max =
-            connections_max.saturating_sub(handshakes_max + reserved).min(CLIENTS_MAX);
-        ConnectionLimits { clients_max, handshakes_max }
+        let left = connections_max.min(CONNECTIONS_MAX).saturating_sub(handshakes_max + reserved);
+        let control_max = CONTROL_MAX.min(left * CONTROL_MAX / (CLIENTS_MAX + CONTROL_MAX));
+        let clients_max = CLIENTS_MAX.min(left - control_max);
+        ConnectionLimits { clients_max, control_max, handshakes_max }
     }
 }
 
@@ -83,8 +86,9 @@ impl Admission {
         self.clients
     }
 
-    pub(super) fn clients_max(&self) -> usize {
-        self.limits.clients_max
+    /// The limit for an ordinary client, or for one that inspects or repairs the cluster.
+    pub(super) fn clients_max(&self, is_control: bool) -> usize {
+        self.limits.clients_max + if is_control { self.limits.control_max } else { 0 }
     }
 
     pub(super) fn pending_handshakes(&self) -> usize {
@@ -164,14 +168,18 @@ mod tests {
     #[test]
     fn peers_always_keep_a_share() {
         let whole = ConnectionLimits::within(CONNECTIONS_MAX, MEMBERS_MAX);
-        let all = ConnectionLimits { clients_max: CLIENTS_MAX, handshakes_max: HANDSHAKES_MAX };
+        let all = ConnectionLimits {
+            clients_max: CLIENTS_MAX,
+            control_max: CONTROL_MAX,
+            handshakes_max: HANDSHAKES_MAX,
+        };
         assert_eq!(whole, all);
         assert_eq!(ConnectionLimits::within(usize::MAX, MEMBERS_MAX), whole, "more is of no use");
         for connections in 4..2 * CONNECTIONS_MAX {
             for members in [1, 3, 5, MEMBERS_MAX] {
                 let limits = ConnectionLimits::within(connections, members);
-                let ConnectionLimits { clients_max, handshakes_max } = limits;
-                let reserved = connections - clients_max - handshakes_max;
+                let ConnectionLimits { clients_max, control_max, handshakes_max } = limits;
+                let reserved = connections - clients_max - control_max - handshakes_max;
                 assert!(reserved >= PEER_CONNECTIONS_RESERVED.min(connections / 4));
                 let needed = CONNECTIONS_PER_PEER * (members - 1);
                 assert!(reserved >= needed.min(connections - handshakes_max));

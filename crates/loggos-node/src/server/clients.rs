@@ -338,8 +338,9 @@ impl Clients {
         principal: Principal,
         quota: &Quota,
         relayed: usize,
+        is_control: bool,
     ) -> Option<HelloReply> {
-        let clients_max = self.admission.clients_max();
+        let clients_max = self.admission.clients_max(is_control);
         let text = if self.admission.clients() + relayed >= clients_max {
             format!("{clients_max} clients are connected, which is this node's limit")
         } else if !self.accounts.has_room(principal, quota) {

@@ -54,9 +54,12 @@ pub use service::{Server, run};
 pub use shutdown::StopStage;
 
 /// The maximum number of connections that the thread of a group holds.
-pub const CONNECTIONS_MAX: usize = CLIENTS_MAX + HANDSHAKES_MAX + PEER_CONNECTIONS_RESERVED;
+pub const CONNECTIONS_MAX: usize =
+    CLIENTS_MAX + CONTROL_MAX + HANDSHAKES_MAX + PEER_CONNECTIONS_RESERVED;
 /// The maximum number of clients of a group at a time; one more is refused.
 const CLIENTS_MAX: usize = 4096;
+/// The further clients that may inspect or repair the cluster: a few for each node of a map.
+const CONTROL_MAX: usize = 512;
 /// The maximum number of connections at a time whose handshake is pending.
 const HANDSHAKES_MAX: usize = 512;
 /// The connections reserved for peers: two per member, doubled to allow for connections that are

@@ -121,7 +121,7 @@ impl Relays {
         (conn, client): (ConnId, &ClientHello),
         (own, map): (NodeId, &ClusterMap),
     ) {
-        if self.connections() >= clients.admission().clients_max().min(2 * RELAYS_MAX) {
+        if self.connections() >= clients.admission().clients_max(false).min(2 * RELAYS_MAX) {
             let text = format!("node {own} relays as many clients as it can");
             let refused = refusal(RefuseReason::TooManyConnections, text);
             return clients.reply_to_handshake(io, conn, &refused);

@@ -19,7 +19,8 @@ use crate::parts::time::Time;
 
 /// Longer than every time-out of the server.
 const LONG: Duration = Duration::from_secs(20);
-const LIMITS: ConnectionLimits = ConnectionLimits { clients_max: 3, handshakes_max: 4 };
+const LIMITS: ConnectionLimits =
+    ConnectionLimits { clients_max: 3, control_max: 1, handshakes_max: 4 };
 
 struct Fixture {
     server: Server,

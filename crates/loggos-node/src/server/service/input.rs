@@ -11,12 +11,13 @@
 use std::net::{IpAddr, SocketAddr};
 
 use loggos_base::limits::KIB;
-use loggos_base::{GroupId, NodeId, Quota};
+use loggos_base::{Action, GroupId, NodeId, Quota};
 use loggos_io::{Channel, ConnId, Io, Net, Source};
 use loggos_protocol::decode_routed_hello;
 
 use super::Server;
 use crate::node::{ALREADY_RUNNING, Node};
+use crate::server::Board;
 use crate::server::accounts::Principal;
 use crate::server::client_hello::ClientHello;
 use crate::server::clients::{Due, Input, NextFrame, Phase};
@@ -321,7 +322,10 @@ impl Server {
             _ => self.clients.reply_to_handshake(io, conn, &reply),
         }
         match reply {
-            HelloReply::Welcome(_) => HandshakeOutcome::Peer((node, standing, feature_level_max)),
+            HelloReply::Welcome(_) => {
+                self.board.iter().for_each(Board::note_dialled);
+                HandshakeOutcome::Peer((node, standing, feature_level_max))
+            }
             HelloReply::Refused { .. } => HandshakeOutcome::Stays,
         }
     }
@@ -377,7 +381,9 @@ impl Server {
         let relayed = self.relays.connections() + usize::from(onward.is_some());
         let reply = match hello_reply(node, &client.hello) {
             welcome @ HelloReply::Welcome(_) => {
-                self.clients.check_room(principal, &quota, relayed).unwrap_or(welcome)
+                let is_control = client.codecs.is_for_control()
+                    && token.is_none_or(|token| token.has(Action::Admin));
+                self.clients.check_room(principal, &quota, relayed, is_control).unwrap_or(welcome)
             }
             refused => refused,
         };
