@@ -1,6 +1,6 @@
 //! Placement with real processes: hosts join, are drained and are lost while clients append.
 
-use std::net::TcpListener;
+use std::net::{TcpListener, TcpStream};
 use std::time::Duration;
 
 use loggos_client::blocking::Client;
@@ -183,7 +183,8 @@ fn groups_exchange_mail_at_every_step_of_a_root_token_rotation() {
             cluster.kill_node(index);
             write(&tokens);
             cluster.start_node(index);
-            cluster.nodes[index].wait_for_log("serving");
+            let address = &cluster.nodes[index].address;
+            wait_for("it has read its tokens", || TcpStream::connect(address).ok());
             write(of_clients);
             let name = format!("token-{}-{index}", tokens.len());
             wait_for("every group has the token", || {
