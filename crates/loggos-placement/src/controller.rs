@@ -241,7 +241,7 @@ impl Controller {
         });
         let has_hung =
             |of: &&ReplicaProgress| self.timers.disk_silence(group, of.id) >= repair_after;
-        let learner = state.members.iter().find(|member| !member.votes);
+        let learners = || state.members.iter().filter(|of| !of.votes).map(|of| of.node);
         GroupFacts {
             hung: state.members.iter().filter(has_hung).map(|member| member.node).collect(),
             next_id: state.next_id,
@@ -249,7 +249,8 @@ impl Controller {
             segment_bytes: state.segment_bytes,
             lost: lost.map(|member| member.node).collect(),
             is_whole: silent().next().is_none(),
-            learner: learner.filter(|_| !mover::lacks_whole_quorum(state)).map(|of| of.node),
+            learner: learners().next().filter(|_| !mover::lacks_whole_quorum(state)),
+            occupied: learners().collect(),
         }
     }
 

@@ -47,6 +47,8 @@ pub(crate) struct GroupFacts {
     pub is_whole: bool,
     /// The node of a member without a vote, unless the group may still need its copy.
     pub learner: Option<NodeId>,
+    /// The nodes of all members without a vote. None of them can take a further replica.
+    pub occupied: Vec<NodeId>,
 }
 
 #[derive(Clone, Debug, Default)]

@@ -116,6 +116,9 @@ pub(super) fn is_over(plan: &Move, state: &GroupState) -> bool {
 fn next_step(Order { plan, newcomer }: &Order, state: &GroupState) -> Option<MemberChange> {
     let old = leaver(plan, state);
     if let Some(old) = old.filter(|old| !old.votes) {
+        if lacks_whole_quorum(state) {
+            return (!is_decided(plan, state)).then_some(MemberChange::Remove(plan.id));
+        }
         // Until every voter that can has all records, the old replica is a useful copy.
         let is_useful = old.handicap().is_none()
             && lacking_voters(state).any(|voter| voter.handicap().is_none());
@@ -184,7 +187,8 @@ mod tests {
         let step = |is_full, is_hung| {
             let third = ReplicaProgress { is_full, is_hung, ..member(3, true) };
             let newcomer = ReplicaProgress { holds_all: true, ..member(4, true) };
-            let members = vec![member(1, false), third, newcomer];
+            let second = ReplicaProgress { holds_all: true, ..member(2, true) };
+            let members = vec![member(1, false), second, third, newcomer];
             next_step(
                 &Order { plan, newcomer: None },
                 &GroupState { members, ..Default::default() },
@@ -193,6 +197,30 @@ mod tests {
         let remove = Some(MemberChange::Remove(NodeId(1)));
         assert_eq!(step(false, false), None);
         assert_eq!([step(true, false), step(false, true)], [remove.clone(), remove]);
+    }
+
+    #[test]
+    fn removal_beside_a_full_voter_ends_and_keeps_the_old_copy() {
+        let member = |id, votes, is_full: bool| {
+            let (id, node, holds_all) = (NodeId(id), NodeId(id), !is_full);
+            ReplicaProgress {
+                id,
+                node,
+                votes,
+                answers: true,
+                is_full,
+                holds_all,
+                ..Default::default()
+            }
+        };
+        let (id, from) = (NodeId(4), Some(NodeId(3)));
+        let plan = Move { id, from, to: None, reason: MoveReason::Repair, is_cancelled: false };
+        let members = vec![member(1, true, false), member(2, true, true), member(3, false, false)];
+        let mut state = GroupState { members, next_id: id, ..Default::default() };
+        let order = Order { plan, newcomer: None };
+        assert_eq!(next_step(&order, &state), Some(MemberChange::Remove(id)));
+        state.next_id = NodeId(5);
+        assert_eq!((next_step(&order, &state), is_over(&plan, &state)), (None, true));
     }
 
     #[test]

@@ -252,9 +252,11 @@ impl<'a> Layout<'a> {
         // An optional move leaves twice the room below which a disk is relieved.
         let is_optional = reason > MoveReason::Drain;
         let margin = if is_optional { (self.held_bytes[to] + bytes) / 4 } else { bytes / 8 };
+        let is_occupied =
+            self.facts.group(group).is_some_and(|of| of.occupied.contains(&self.map.nodes[to].id));
         Some(match free_bytes {
             _ if self.map.nodes[to].state != NodeState::Active => Objection::Draining,
-            _ if after.0 > 0 || Some(to) == from => Objection::SameHost,
+            _ if after.0 > 0 || Some(to) == from || is_occupied => Objection::SameHost,
             _ if !keeps_spread => Objection::Zone,
             None => Objection::Silent,
             Some(free) if free < bytes + margin + SPARE_SEGMENTS * segment_bytes => {

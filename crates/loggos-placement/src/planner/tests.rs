@@ -283,3 +283,14 @@ fn groups_are_added_after_balancing_in_all_zones_and_never_reuse_an_id() {
     assert_eq!(step(&mut world), 8);
     assert_eq!(world.map.groups[5].obstacle, None);
 }
+
+#[test]
+fn repair_avoids_the_node_of_a_learner_that_must_stay() {
+    for (learner, target) in [(4, 5), (5, 4)] {
+        let mut world = World::new("-----", 1);
+        let facts = world.facts.groups[0].as_mut().unwrap();
+        (facts.lost, facts.occupied) = (vec![NodeId(2)], vec![NodeId(learner)]);
+        plan(&mut world.map, &world.facts);
+        assert_eq!(world.map.groups[0].pending.unwrap().to, Some(NodeId(target)));
+    }
+}

@@ -150,7 +150,7 @@ impl Epochs {
     }
 
     /// Checks that the `next` configuration drops no copy that a quorum may need. Unless `epoch` is
-    /// established, it may only add a member, or pass a vote to one that holds the epoch.
+    /// established, it may only add a member, or give a vote to one that holds the epoch.
     pub(crate) fn check_proposal(
         &mut self,
         leader: NodeId,
@@ -161,9 +161,8 @@ impl Epochs {
         let holds = |node| self.held.get(&node).copied().unwrap_or_default() >= epoch;
         let last = &self.chosen[epoch.0 as usize].configuration;
         let is_new = |new: &&Member| last.voters().all(|old| old.node != new.node);
-        let is_swap = next.voters().count() == last.voters().count()
-            && next.voters().find(is_new).is_some_and(|new| holds(new.node));
-        if is_swap || next.members.len() > last.members.len() { Ok(()) } else { established }
+        let promotes = next.voters().find(is_new).is_some_and(|new| holds(new.node));
+        if promotes || next.members.len() > last.members.len() { Ok(()) } else { established }
     }
 
     /// Checks that an accept quorum holds `epoch`. Called when a leader reports a change as done.

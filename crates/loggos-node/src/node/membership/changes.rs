@@ -11,7 +11,8 @@
 //!   voters, and no former voter is needed. Only then is a change done, and the next one proposed.
 //! - A dead voter beside a full one would prevent that for ever. So three changes need no
 //!   established epoch, because none of them drops a copy that a quorum may need: adding a learner,
-//!   giving a voter's vote to a learner that holds everything, and cancelling a move.
+//!   promoting one that holds everything, and cancelling a move. The promotion must take another
+//!   member's vote, or complete a quorum that holds everything.
 //! - A learner gets its vote when it holds all that too, and is close behind the leader.
 //! - The responsive voters must form both quorums of the new configuration, the leader among them.
 //! - A voter whose address changes does not count as responsive, because the new address may be
@@ -173,8 +174,10 @@ pub(crate) fn next_step(
         let refusal = if answers(&old) { ChangeRefusal::OldVersion } else { ChangeRefusal::Silent };
         return Err(refusal(old.node));
     }
-    let is_swap = promoted.is_some() && next.voters().count() == current.voters().count();
-    if let Some(wait) = wait.filter(|_| !is_swap && !cancels_move) {
+    let mends = promoted.is_some()
+        && (next.voters().count() == current.voters().count()
+            || next.voters().filter(holds).count() >= next.accept_quorum());
+    if let Some(wait) = wait.filter(|_| !mends && !cancels_move) {
         return Ok(wait);
     }
     if next.member(leader).is_some_and(Member::may_lead) {
@@ -369,6 +372,7 @@ mod tests {
         assert_eq!(step("VVVL", ".xr.", add), Ok(ChangeStep::Done));
         assert_eq!(proposed_voters(step("VVVL", ".xr.", votes(4, 2))), [1, 3, 4]);
         assert_eq!(step("VVVL", ".xr.", votes(4, 0)), Ok(ChangeStep::AwaitVoter(NodeId(3))));
+        assert_eq!(proposed_voters(step("VLVL", ".xr.", votes(4, 0))), [1, 3, 4]);
     }
 
     #[test]
