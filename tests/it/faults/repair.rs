@@ -90,7 +90,7 @@ fn damaged_chosen_slot_beside_a_lost_host_needs_no_operator() {
     cluster.store_chosen_watermark();
     (0..3).for_each(|index| cluster.kill_node(index));
     // Neither survivor has every record.
-    for (index, record) in [(0, 0), (1, 1)] {
+    for (index, record) in [(0, 1), (1, 2)] {
         flip_record(&cluster.nodes[index].data, record);
         cluster.start_node(index);
     }
