@@ -65,8 +65,6 @@ pub(crate) use call::Call;
 pub(crate) use fetch::{Fetch, Rotation};
 pub(crate) use first_batches::FirstBatches;
 pub(crate) use list_offsets::search::Search;
-pub(crate) use outdated_offsets::GroupHistory;
-pub(crate) use produce::early_gaps::EarlyGaps;
 pub(crate) use produce::{Produce, RefusedPartitions, StartedProduce};
 pub(crate) use sasl::{Hash, Mechanism, SaslAuthenticate, SaslHandshake};
 pub(crate) use topic_changes::{Change, Changes};

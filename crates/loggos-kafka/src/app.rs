@@ -10,8 +10,8 @@ use tokio::sync::{Notify, OnceCell};
 use tokio::time::sleep;
 
 use crate::accounts::Accounts;
-use crate::api::EarlyGaps;
 use crate::brokers::Brokers;
+use crate::early_gaps::EarlyGaps;
 use crate::groups::Groups;
 use crate::options::KafkaOptions;
 use crate::outcome_waits::OutcomeWaits;

@@ -9,9 +9,9 @@ use loggos_protocol::transaction::Transactor;
 
 use crate::accounts::Account;
 use crate::announced_offsets::AnnouncedOffsets;
-use crate::api::GroupHistory;
 use crate::app::App;
 use crate::error::{Code, Failure};
+use crate::group_history::GroupHistory;
 use crate::last_join::LastJoin;
 use crate::topics::{SharedRefresh, Topic, log_name, log_prefix};
 

@@ -4,33 +4,11 @@
 //! commits without a member id or a leader epoch: in transactions, and once it has left its group.
 //! Such a commit looks like a tool's, so it is judged by what its connection has done before.
 
-use std::sync::atomic::{AtomicBool, Ordering};
-
 use loggos_gateway_common::kafka::groups::TopicOffsets;
 
 use crate::caller::Caller;
 use crate::error::Code;
 use crate::groups::{Claim, OffsetsByTopic, Partitions, Shard, State};
-
-/// The requests about consumer groups that a connection has made.
-#[derive(Debug, Default)]
-pub(crate) struct GroupHistory {
-    was_unknown: AtomicBool,
-    has_inspected: AtomicBool,
-}
-
-impl GroupHistory {
-    /// Called when a group does not know the connection's member.
-    pub(super) fn note_unknown_member(&self) {
-        self.was_unknown.store(true, Ordering::Relaxed);
-    }
-
-    /// Called when the connection reads a group's offsets or state, as tools and new consumers do
-    /// before they commit.
-    pub(super) fn note_inspection(&self) {
-        self.has_inspected.store(true, Ordering::Relaxed);
-    }
-}
 
 /// Fails if the commit comes from a consumer that has outlived a restore or a recovery.
 pub(super) async fn check(
@@ -44,8 +22,8 @@ pub(super) async fn check(
     }
     let (history, doubtful) = (&caller.group_history, beyond_divergence(caller, offsets));
     let is_outdated = !doubtful.is_empty()
-        && (history.was_unknown.load(Ordering::Relaxed)
-            || (!history.has_inspected.load(Ordering::Relaxed)
+        && (history.was_unknown()
+            || (!history.has_inspected()
                 && awaits_its_members(caller, shard, group, doubtful).await?));
     if is_outdated {
         tracing::warn!(

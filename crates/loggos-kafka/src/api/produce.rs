@@ -1,7 +1,6 @@
 //! Produce: appends each batch atomically, and acknowledges it once it is durable on a quorum.
 
 mod appender;
-pub(super) mod early_gaps;
 mod throttle;
 
 use std::collections::{BTreeMap, BTreeSet};

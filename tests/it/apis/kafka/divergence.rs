@@ -101,6 +101,7 @@ fn a_restore_ends_the_epoch_and_the_memberships_of_its_backup() {
     let mut outsider = Consumer::new(Kafka::connect(&brokers[0]), "g");
     // Like aiokafka after it has left its group, and then like a tool.
     assert_eq!(outsider.commit("t", 20, ""), Err(Code::UnknownMemberId.into()));
+    outsider.kafka = Kafka::connect(&brokers[0]);
     assert_eq!(outsider.fetch("t"), Ok((5, String::new())));
     assert_eq!(outsider.commit("t", 20, ""), Ok(()), "it is empty");
     // Like aiokafka, the member now commits without a generation.

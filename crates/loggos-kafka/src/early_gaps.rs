@@ -17,7 +17,7 @@ pub(crate) struct EarlyGaps(Mutex<HashSet<(LogId, u64, u16, u32)>>);
 
 impl EarlyGaps {
     /// Whether this batch has not left a gap before. If it has, the gap is real.
-    pub(super) fn is_new(&self, log: LogId, batch: ProducerBatch) -> bool {
+    pub(crate) fn is_new(&self, log: LogId, batch: ProducerBatch) -> bool {
         let mut seen = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if seen.len() >= ENTRIES_MAX {
             seen.clear();
