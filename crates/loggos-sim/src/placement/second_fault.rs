@@ -12,7 +12,7 @@ use loggos_client::Client;
 use loggos_log::DataDir;
 use loggos_log::inspect::inspect;
 use loggos_placement::MapStore;
-use loggos_protocol::placement::{NodeState, PlacedNode};
+use loggos_protocol::placement::{ClusterMap, NodeState};
 use tokio::time::sleep;
 
 use super::checks::{node_of, voting_nodes};
@@ -67,16 +67,14 @@ pub(super) async fn run(
         }
     }
     shared.borrow_mut().note(outcome, format!("node {leaver} must leave, beside node {other}"));
+    let is_full = matches!(outcome, Count::RepairedBesideFull | Count::DrainedBesideFull);
+    let full = is_full.then_some(other);
     wait_until_clear(shared, REPLACED_WITHIN, |world| {
         let (group, _) = world.map().placements().find(|&(group, route)| {
             let mut members = world.checker.group(group).newest().members.iter();
-            // A hung voter of the control group stays if that group is on every node.
-            let is_spare = |node: &PlacedNode| {
-                node.state == NodeState::Active && !route.nodes.contains(&node.id)
-            };
-            let may_stay =
-                outcome == Count::HungReplaced && !world.map().nodes.iter().any(is_spare);
-            route.stage.is_founded() && !may_stay && members.any(|member| node_of(member) == leaver)
+            let may_stay = group == world.map().control_group()
+                && !has_spare_host(&world.map(), &route.nodes, (leaver, full));
+            route.stage.is_founded() && !may_stay && members.any(|of| node_of(of) == leaver)
         })?;
         Some(format!("group {group} still has a member on node {leaver}"))
     })
@@ -90,6 +88,21 @@ pub(super) async fn run(
         world.node_mut(id).io.disk.speed_up(now);
     }
     settling::settle(shared).await
+}
+
+/// Whether a healthy host could take the leaver's place. The control group may be on all of them.
+fn has_spare_host(
+    map: &ClusterMap,
+    voters: &[NodeId],
+    (leaver, full): (NodeId, Option<NodeId>),
+) -> bool {
+    let staying = || map.nodes.iter().filter(|of| of.id != leaver && voters.contains(&of.id));
+    map.nodes.iter().any(|node| {
+        (node.state, node.is_silent) == (NodeState::Active, false)
+            && node.id != leaver
+            && Some(node.id) != full
+            && staying().all(|voter| voter.host != node.host)
+    })
 }
 
 /// A group, a voter whose replicas have another place, and a voter in another zone.
