@@ -10,7 +10,7 @@ use tokio::time::timeout;
 
 use super::{OFF, settings_json, settings_text, warn_of_zones};
 use crate::cli::args::MapArgs;
-use crate::cli::client::targets::connect;
+use crate::cli::client::targets::connect_for_control;
 use crate::cli::error::CliError;
 use crate::cli::output::{Output, comma_list, write_rows};
 
@@ -18,7 +18,7 @@ use crate::cli::output::{Output, comma_list, write_rows};
 const CONTROL_TIMEOUT: Duration = Duration::from_secs(1);
 
 fn fetch(args: &MapArgs) -> Result<ClusterMap, CliError> {
-    connect(&args.target)?.block_on(async |client| -> Result<ClusterMap, CliError> {
+    connect_for_control(&args.target)?.block_on(async |client| -> Result<ClusterMap, CliError> {
         let cached = client.cluster_map().await.map_err(CliError::failed)?;
         let cached = cached.ok_or_else(|| CliError::failed(OFF))?;
         // The control group would count any token but the root token as a failed login.
