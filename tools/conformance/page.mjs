@@ -37,6 +37,7 @@ const put = (key, value, space = "default") =>
   api("POST", `/api/v1/consensus/propose?space=${space}`, { key, value });
 const append = (log, values) =>
   api("POST", `/api/v1/logs/${log}/records`, { records: values.map(of => ({ value: `${of}` })) });
+const keyed = (key, value) => ({ headers: [{ name: "key", value: key }], value });
 
 async function eventually(read, expected) {
   const deadline = Date.now() + TIMEOUT_MS;
@@ -61,6 +62,10 @@ function userOf(page) {
     seesDisabled: name => eventually(() => button(name).isDisabled(), true),
     seesColumn: (name, cells) =>
       eventually(() => page.locator(`td[data-name="${name}"]`).allTextContents(), cells),
+    async searches(text) {
+      await field("Search records").fill(text);
+      await button("Search").click();
+    },
     async signsIn(token) {
       await field("Access token").fill(token);
       await page.keyboard.press("Enter");
@@ -96,6 +101,39 @@ const kafka = new Kafka({
 });
 const kafkaClients = [];
 after(() => Promise.all(kafkaClients.map(client => client.disconnect())));
+
+async function connect(client) {
+  kafkaClients.push(client);
+  await client.connect();
+  return client;
+}
+
+/** Creates a topic, and returns the name of its first log, encoded for a URL. */
+async function createTopic(topic, settings = {}) {
+  const configEntries = Object.entries(settings).map(([name, value]) => ({ name, value }));
+  const admin = await connect(kafka.admin());
+  await admin.createTopics({ topics: [{ topic, numPartitions: 1, configEntries }] });
+  return encodeURIComponent(`kafka/${topic}/0`);
+}
+
+/** Appends records to a topic in a transaction, which the caller must end. */
+async function begin(topic, values) {
+  const options = { transactionalId: topic, createPartitioner: Partitioners.DefaultPartitioner };
+  const transaction = await (await connect(kafka.producer(options))).transaction();
+  await transaction.send({ topic, messages: values.map(of => ({ value: `${of}` })) });
+  return transaction;
+}
+
+/** Appends `count` records that the next record with the key `filler` turns into a gap. */
+async function appendFiller(log, count) {
+  for (let left = count; left > 0; left -= 10_000) {
+    const records = Array(Math.min(left, 10_000)).fill(keyed("filler", ""));
+    await api("POST", `/api/v1/logs/${log}/records`, { records });
+  }
+}
+
+const compactsTo = (log, count) =>
+  eventually(async () => (await api("GET", `/api/v1/logs/${log}/records`)).records.length, count);
 
 const browser = await chromium.launch({ executablePath });
 after(() => browser.close());
@@ -214,7 +252,7 @@ scenario("tails a log through a burst and a lost connection", async (user, page)
   await append("live", range(0, 3));
   await user.seesColumn("Value", newestFirst(0, 3));
   await append("live", range(3, 5000));
-  await user.sees("Skipped 4,947");
+  await user.sees("Skipped 4,947 positions");
   await page.context().setOffline(true);
   await user.sees("retrying");
   await append("live", [5000]);
@@ -289,6 +327,9 @@ scenario("uses S2 streams under their own names", async (user, page) => {
   await user.seesColumn("Headers", ["by: me", "", ""]);
   await user.clicks("Append");
   await user.sees("next position is 3");
+  await user.searches("first");
+  await user.follows("0");
+  await user.seesColumn("Value", ["first"]);
   await user.opens("log=s2/catalog");
   await user.sees("read-only");
   assert.equal(await page.getByText("Append a record").count(), 0);
@@ -385,16 +426,144 @@ scenario("searches records in scans that can be cancelled", async (user, page) =
   await user.fills("Search records", "ORDER");
   await user.clicks("Search");
   await user.seesColumn("Position", newestFirst(28, 78));
-  await user.clicks("Search older");
-  await user.sees("Reached the oldest record. Found 20 in the 28 records");
+  await user.clicks("Search more");
+  await user.sees("Reached the oldest record. Found 70 in 78 records");
+  await user.seesColumn("Position", newestFirst(8, 78));
   await user.selects("Match", "Has key");
   await user.fills("Search records", "k1");
   await page.route("**/records*", () => {}, { times: 1 });
   await Promise.all([page.waitForRequest("**/records*"), user.clicks("Search")]);
   await user.clicks("Cancel");
-  await user.sees("Cancelled. Found 0 in the 0 records");
-  await user.clicks("Search older");
+  await user.sees("Cancelled. Found 0 in 0 records");
+  await user.clicks("Search more");
   await user.seesColumn("Position", ["0"]);
+});
+
+scenario("pages through the gaps of a compacted log", async (user, page) => {
+  const compaction = { lag_ms_min: 0, lag_ms_max: 1 };
+  await api("POST", "/api/v1/logs", { name: "sparse", compaction });
+  // Gaps precede the first record, the middle one, and the last, which is the remaining filler.
+  for (const [from, to] of [[0, 37], [37, 74]]) {
+    await appendFiller("sparse", 5000);
+    const records = range(from, to).map(number => keyed(`${number}`, `${number}`));
+    await api("POST", "/api/v1/logs/sparse/records", { records });
+  }
+  await appendFiller("sparse", 5000);
+  await compactsTo("sparse", 75);
+  const [newest, middle, oldest] =
+    [["", ...newestFirst(50, 74)], newestFirst(25, 50), newestFirst(0, 25)];
+  await user.opens("log=sparse");
+  await user.seesColumn("Value", newest);
+  for (const [button, values] of [["Older", middle], ["Older", oldest], ["Newer", middle]]) {
+    await user.clicks(button);
+    await user.seesColumn("Value", values);
+  }
+  await page.reload();
+  await user.seesColumn("Value", middle);
+  await user.clicks("Oldest");
+  await user.seesColumn("Value", oldest);
+  await user.seesDisabled("Older");
+  await user.clicks("Live tail");
+  await user.seesColumn("Value", [...newest, ...middle]);
+  await user.opens("log=sparse&at=6000");
+  await user.sees("There is no record at position 6000.");
+  await user.opens("logs&search=sparse");
+  await user.seesColumn("Positions", ["15,074"]);
+});
+
+scenario("shows the records before an open transaction", async user => {
+  const log = await createTopic("undecided");
+  await append(log, range(0, 30));
+  const transaction = await begin("undecided", range(30, 130));
+  await user.opens(`log=${log}`);
+  await user.seesColumn("Value", newestFirst(5, 30));
+  await user.sees("An open transaction holds up the records from position 30 on.");
+  await user.seesDisabled("Newer");
+  await user.fills("Position", "50");
+  await user.clicks("Go to position");
+  await user.sees("holds up the records from position 50 on.");
+  await user.clicks("Older");
+  await user.seesColumn("Value", newestFirst(5, 30));
+  await user.seeksTime(Date.now() + 60_000);
+  await user.seesColumn("Value", []);
+  await user.clicks("Live tail");
+  await user.seesColumn("Value", newestFirst(0, 30));
+  await transaction.commit();
+  await user.seesColumn("Value", newestFirst(80, 130));
+});
+
+scenario("searches the records before an open transaction", async user => {
+  const log = await createTopic("unsearchable");
+  await append(log, ["order 1", "refund", "order 2"]);
+  const transaction = await begin("unsearchable", numbered("order ", 0, 2000));
+  for (const hash of [`log=${log}`, "topics&topic=unsearchable"]) {
+    await user.opens(hash);
+    await user.searches("order");
+    await user.sees("Found 2 in 3 records. An open transaction holds up newer records");
+  }
+  await transaction.abort();
+});
+
+scenario("keeps the rows when a transaction is aborted", async (user, page) => {
+  const log = await createTopic("aborted");
+  await append(log, range(0, 4));
+  await user.opens(`log=${log}`);
+  await user.clicks("Live tail");
+  await user.sees("Following");
+  await (await begin("aborted", range(100, 160))).abort();
+  await page.locator("dd", { hasText: "64" }).first().waitFor();
+  await append(log, [4]);
+  await user.seesColumn("Value", newestFirst(0, 5));
+  await page.getByText("Following new records.", { exact: true }).waitFor();
+  await (await begin("aborted", range(100, 160))).abort();
+  await user.clicks("Newest");
+  await user.sees("Positions 0 to 64");
+  await user.seesColumn("Value", newestFirst(0, 5));
+});
+
+scenario("accumulates hits across the gaps of a compacted topic", async (user, page) => {
+  const settings = { "cleanup.policy": "compact", "max.compaction.lag.ms": "1" };
+  const log = await createTopic("prices", settings);
+  await api("POST", `/api/v1/logs/${log}/records`, { records: [keyed("oldest", "hit")] });
+  await appendFiller(log, 250_000);
+  const records = numbered("k", 0, 60).map(key => keyed(key, "hit"));
+  await api("POST", `/api/v1/logs/${log}/records`, { records });
+  await compactsTo(log, 62);
+  let reads = 0;
+  page.on("request", request => (reads += request.url().includes("/records")));
+  await user.opens("topics&topic=prices");
+  await user.searches("hit");
+  await user.sees("Paused. Found 50 in");
+  await user.clicks("Search more");
+  await user.sees("Searched all partitions. Found 61 in 62 records.");
+  await user.seesColumn("Key", [...numbered("k", 0, 60).reverse(), "oldest"]);
+  assert(reads < 20, `${reads} reads`);
+});
+
+scenario("opens a hit on its record, and returns to the results", async (user, page) => {
+  const log = await createTopic("customers");
+  const key = `${MARKUP} 7`;
+  await append(log, range(0, 40));
+  const records = [keyed(key, "joined"), { ...keyed(key), tombstone: true }, keyed(key, "")];
+  await api("POST", `/api/v1/logs/${log}/records`, { records });
+  await append(log, range(43, 80));
+  for (const [hash, column] of [["topics&topic=customers", "Record"], [`log=${log}`, "Value"]]) {
+    await user.opens(hash);
+    await user.searches(key);
+    await user.seesColumn(column, ["", "Tombstone", "joined"]);
+    if (column === "Record") await user.seesColumn("Key", [key, key, key]);
+    await user.follows("40");
+    await user.seesColumn("Position", newestFirst(16, 41));
+    assert.match(await page.locator("tr[aria-current]").textContent(), /^40.*joined$/);
+    // The results must come back without another search.
+    await page.route("**/records*", route => route.abort());
+    await page.goBack();
+    await user.seesColumn(column, ["", "Tombstone", "joined"]);
+    await eventually(() => page.evaluate(() => document.activeElement.textContent), "40");
+    await page.unroute("**/records*");
+    await page.reload();
+    await user.sees("Found 3 in 80 records.");
+  }
 });
 
 scenario("fits every view into every width", async (user, page) => {
@@ -409,13 +578,15 @@ scenario("fits every view into every width", async (user, page) => {
     keys: "keys",
     topics: "topics",
     topic: `topics&topic=${(await api("GET", "/api/v1/kafka/topics")).topics[0].name}`,
+    hits: "topics&topic=customers&find=img",
+    hit: "log=kafka/customers/0&at=41",
     groups: "consumers",
     group: `consumers&group=${encodeURIComponent(STREAM)}`,
   };
   for (const [name, hash] of Object.entries(views)) {
     await user.opens(hash);
     await page.reload();
-    await page.locator("td").first().waitFor();
+    await page.locator(name === "hits" ? ".tag" : "td").first().waitFor();
     for (const summary of await page.locator("summary").all()) await summary.click();
     for (const width of [1280, 1090, 780, 320]) {
       await page.setViewportSize({ width, height: 900 });

@@ -14,7 +14,7 @@ const S2_PREFIX = "s2/";
 const INTERNAL_PREFIXES = ["kafka/", "kv/", "loggos/", S2_PREFIX];
 
 const columnsOf = hasTier => ({
-  Log: "text", Records: "", First: "", Next: "", Size: "",
+  Log: "text", Positions: "", First: "", Next: "", Size: "",
   ...(hasTier && { Local: "", Tiered: "" }), Fence: "", Retention: "text",
 });
 const tierSizes = ({ tier }) => ({
@@ -27,7 +27,8 @@ const cleaning = ({ uncleaned_share, last_cleaning_ms }) => ({
 });
 /** The value of the parameter `tier`, which is left out if the cluster has none. */
 const tierParameter = async signal => (await currentTier(signal)) && true;
-const recordCount = log => integer(BigInt(log.tail) - BigInt(log.first));
+/** Not all of them need have a record, because compaction and aborted transactions leave gaps. */
+const positionCount = log => integer(BigInt(log.tail) - BigInt(log.first));
 
 function retention({ retention: { age_s, bytes: size, records } }) {
   const limits = [
@@ -71,23 +72,31 @@ function logList(route, signal) {
     },
     row: log => [
       link(log.name, "logs", { log: log.name }),
-      recordCount(log), integer(log.first), integer(log.tail), bytes(log.bytes),
+      positionCount(log), integer(log.first), integer(log.tail), bytes(log.bytes),
       ...(tier ? Object.values(tierSizes(log)) : []), log.fence, retention(log),
     ],
   }, signal);
   return [heading("Logs"), list.element];
 }
 
+const recordOf = record => ({
+  position: BigInt(record.position),
+  timestampMs: record.timestamp_ms,
+  headers: (record.headers ?? []).map(header => [header.name, bytesOf(header, "value")]),
+  value: record.lost ? new Uint8Array() : bytesOf(record, "value"),
+});
+
 export function logSource(name) {
   const path = `api/v1/logs/${encodeURIComponent(name)}`;
   return {
-    remember: from => remember("logs", { log: name, from }),
+    remember: parameters => remember("logs", { log: name, ...parameters }),
+    link: (text, parameters) => link(text, "logs", { log: name, ...parameters }),
     isReadOnly: name.startsWith(S2_PREFIX),
 
     async describe(signal) {
       const log = await request(path, { query: { tier: await tierParameter(signal) }, signal });
       const facts = {
-        [log.compaction ? "Positions" : "Records"]: recordCount(log),
+        Positions: positionCount(log),
         "First position": integer(log.first), "Next position": integer(log.tail),
         ...(log.tier ? tierSizes(log) : { Size: bytes(log.bytes) }), Retention: retention(log),
         ...(log.compaction && cleaning(log.compaction)),
@@ -96,15 +105,11 @@ export function logSource(name) {
     },
 
     async read({ from, sinceMs, limit }, signal) {
-      const query = { from, since_ms: sinceMs, limit, encoding: "base64" };
+      // Behind an open transaction, a long poll returns no records. Any other read would block.
+      const query = { from, since_ms: sinceMs, limit, wait_ms: 1, encoding: "base64" };
       try {
-        const { records } = await request(`${path}/records`, { query, signal });
-        return records.map(record => ({
-          position: BigInt(record.position),
-          timestampMs: record.timestamp_ms,
-          headers: (record.headers ?? []).map(header => [header.name, bytesOf(header, "value")]),
-          value: record.lost ? new Uint8Array() : bytesOf(record, "value"),
-        }));
+        const { records, next } = await request(`${path}/records`, { query, signal });
+        return { records: records.map(recordOf), next: BigInt(next) };
       } catch (error) {
         if (error.details?.code !== "trimmed") throw error;
         return this.read({ from: error.details.first, limit }, signal);
@@ -128,6 +133,6 @@ export function logsView(route, signal) {
   return [
     heading(link("Logs", "logs"), route.log),
     hint(source.isReadOnly && "This log belongs to the S2 API, so it is read-only here."),
-    recordBrowser(source, route.from, signal),
+    recordBrowser(source, route, signal),
   ];
 }

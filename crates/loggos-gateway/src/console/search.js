@@ -1,16 +1,16 @@
-// Searches the records of a source from the newest to the oldest, in scans of bounded size.
+// Searches the records of sources from the newest to the oldest, in scans of bounded size.
 
-const SCAN_RECORDS_MAX = 100_000n;
+import { readBackwards } from "./ranges.js";
+
+const SCAN_RECORDS_MAX = 100_000;
 const SCAN_BYTES_MAX = 64 * 2 ** 20;
-export const MATCHES_MAX = 50;
-const STEP_RECORDS_MAX = 1000n;
-/** A step grows until it reads this much. */
-const STEP_BYTES = 2 ** 18;
+const SCAN_HITS_MAX = 50;
+const STEP_RECORDS = 1000;
 
 const decoder = new TextDecoder();
 
 /** Returns a test for records. `kind` is "key" for a whole key, or "text" for any part. */
-export function matcher(kind, text) {
+function matcher(kind, text) {
   const isKey = ([name, value]) => name === "key" && decoder.decode(value) === text;
   const contains = bytes => decoder.decode(bytes).toLowerCase().includes(text.toLowerCase());
   return kind === "key"
@@ -21,29 +21,59 @@ export function matcher(kind, text) {
 const sizeOf = ({ headers, value }) =>
   headers.reduce((sum, [, value]) => sum + value.length, value.length);
 
-/**
- * Scans the positions from `first` up to `before`, backwards, until it reaches a bound. After each
- * step it yields the records `found` so far, and the position `from` which it has searched.
- * With several `shares`, it gets only one of them of the bounds on records and bytes.
- */
-export async function* scan(source, matches, first, before, signal, shares = 1) {
-  const [found, recordsMax] = [[], SCAN_RECORDS_MAX / BigInt(shares) || 1n];
-  const end = before - recordsMax > first ? before - recordsMax : first;
-  let [from, bytes, step] = [before, 0, 16n];
-  while (from > end && bytes < SCAN_BYTES_MAX / shares && found.length < MATCHES_MAX) {
-    const start = from - step > end ? from - step : end;
-    const read = await source.read({ from: start, limit: from - start }, signal);
-    const stepBytes = read.reduce((sum, record) => sum + sizeOf(record), 0);
-    bytes += stepBytes;
-    if (read.length && read.at(-1).position < from - 1n) {
-      // The records are too large for one response.
-      step = BigInt(read.length);
-      continue;
+/** The progress of a search. Each scan continues where the previous one stopped or was aborted. */
+export class Search {
+  /** Each has a `record` and its `range`. */
+  hits = [];
+  /** The number of records that have been tested. Gaps do not count. */
+  searched = 0;
+  #matches;
+  #findRanges;
+  #ranges;
+
+  /** `findRanges(signal)` returns a `source` and its positions `from..to` for each range. */
+  constructor(kind, text, findRanges) {
+    this.#matches = matcher(kind, text);
+    this.#findRanges = findRanges;
+  }
+
+  get isComplete() {
+    return this.#ranges?.every(({ from, to }) => from >= to) ?? false;
+  }
+
+  /** Whether records were left out because an open transaction holds them up. */
+  get isHeld() {
+    return this.#ranges?.some(range => range.isHeld) ?? false;
+  }
+
+  /** Calls `onProgress` after each step. The ranges share the bounds on records and bytes. */
+  async scan(signal, onProgress) {
+    this.#ranges ??= await this.#findRanges(signal);
+    const remaining = this.#ranges.filter(({ from, to }) => from < to);
+    const hitsMax = this.hits.length + SCAN_HITS_MAX;
+    for (const range of remaining) {
+      const { source, from, to } = range;
+      let [records, bytes] = [SCAN_RECORDS_MAX, SCAN_BYTES_MAX].map(of => of / remaining.length);
+      const step = Math.min(STEP_RECORDS, Math.ceil(records));
+      for await (const page of readBackwards(source, from, to, step, signal)) {
+        this.#test(range, page, hitsMax);
+        onProgress();
+        if (this.hits.length === hitsMax) return;
+        records -= page.records.length;
+        bytes -= page.records.reduce((sum, record) => sum + sizeOf(record), 0);
+        if (records <= 0 || bytes <= 0) break;
+      }
     }
-    const hits = read.filter(record => record.position < from && matches(record)).reverse();
-    found.push(...hits.slice(0, MATCHES_MAX - found.length));
-    from = found.length === MATCHES_MAX ? found.at(-1).position : start;
-    if (stepBytes < STEP_BYTES && 2n * step <= STEP_RECORDS_MAX) step *= 2n;
-    yield { found, from };
+  }
+
+  #test(range, page, hitsMax) {
+    range.isHeld ||= page.isHeld;
+    for (const record of page.records) {
+      if (this.hits.length === hitsMax) return;
+      if (this.#matches(record)) this.hits.push({ record, range });
+      this.searched++;
+      range.to = record.position;
+    }
+    range.to = page.from;
   }
 }

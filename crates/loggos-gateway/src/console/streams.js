@@ -42,19 +42,28 @@ function explain(error) {
   throw error;
 }
 
+const recordOf = record => ({
+  position: BigInt(record.seq_num),
+  timestampMs: record.timestamp,
+  headers: (record.headers ?? []).map(([name, value]) =>
+    [readable(fromBase64(name)) || "(command)", fromBase64(value)]),
+  value: fromBase64(record.body ?? ""),
+});
+
 function streamSource(basin, stream) {
   const path = `v1/streams/${encodeURIComponent(stream)}/records`;
   const headers = { "s2-basin": basin, "s2-format": "base64" };
   return {
-    remember: from => remember("streams", { basin, stream, from }),
+    remember: parameters => remember("streams", { basin, stream, ...parameters }),
+    link: (text, parameters) => link(text, "streams", { basin, stream, ...parameters }),
 
     async describe(signal) {
       const { tail, timeline } = await request(`${path}/tail`, { headers, signal });
       // S2 reveals the trim point only by starting a read there. That record may be tiered, and the
       // newer ones stay readable while the store is down.
-      const [oldest] = await this.read({ from: 0, limit: 1 }, signal).catch(error => {
+      const { records: [oldest] } = await this.read({ from: 0, limit: 1 }, signal).catch(error => {
         if (!["unavailable", "storage"].includes(error.details?.code)) throw error;
-        return [{ position: 0n, isUnknown: true }];
+        return { records: [{ position: 0n, isUnknown: true }] };
       });
       const next = BigInt(tail.seq_num);
       const first = oldest && oldest.position < next ? oldest.position : next;
@@ -68,19 +77,13 @@ function streamSource(basin, stream) {
 
     async read({ from, sinceMs, limit }, signal) {
       const query = { seq_num: from, timestamp: sinceMs, count: limit };
-      try {
-        const { records } = await request(path, { query, headers, signal });
-        return records.map(record => ({
-          position: BigInt(record.seq_num),
-          timestampMs: record.timestamp,
-          headers: (record.headers ?? []).map(([name, value]) =>
-            [readable(fromBase64(name)) || "(command)", fromBase64(value)]),
-          value: fromBase64(record.body ?? ""),
-        }));
-      } catch (error) {
+      const page = await request(path, { query, headers, signal }).catch(error => {
         if (error.status !== UNWRITTEN) throw error;
-        return [];
-      }
+        return { records: [], tail: error.details.tail };
+      });
+      const records = page.records.map(recordOf);
+      const next = records.length ? records.at(-1).position + 1n : BigInt(page.tail.seq_num);
+      return { records, next };
     },
 
     async append({ value, headers: pairs, ifTail, fence }, signal) {
@@ -102,6 +105,6 @@ export function streamsView(route, signal) {
   if (!stream) return [heading(root, basin), nameList(route, signal)];
   return [
     heading(root, link(basin, "streams", { basin }), stream),
-    recordBrowser(streamSource(basin, stream), route.from, signal),
+    recordBrowser(streamSource(basin, stream), route, signal),
   ];
 }

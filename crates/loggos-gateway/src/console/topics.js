@@ -8,7 +8,7 @@ import { link, remember } from "./route.js";
 import { topicSearch } from "./topic-search.js";
 
 const TITLE = "Kafka topics";
-const TOPIC_COLUMNS = { Topic: "text", Partitions: "", Records: "", Size: "", "Highest lag": "" };
+const TOPIC_COLUMNS = { Topic: "text", Partitions: "", Offsets: "", Size: "", "Highest lag": "" };
 const PARTITION_COLUMNS = { Partition: "left", Log: "text", Start: "", End: "", Size: "" };
 const SETTING_COLUMNS = { Setting: "text", Value: "text", "Set for": "" };
 
@@ -48,7 +48,7 @@ function summaryOf(topic) {
     .map(([group, lag]) => [link(group, "consumers", { group }), integer(lag)]);
   return [
     figures({
-      Partitions: integer(topic.partitions.length), Records: integer(topic.records),
+      Partitions: integer(topic.partitions.length), Offsets: integer(topic.records),
       Size: bytes(topic.bytes), "Highest lag": highestLag(topic),
     }),
     section("Consumer groups", { Group: "text", Lag: "" }, groups, "No group reads this topic."),
@@ -64,8 +64,8 @@ async function readTopic(name, signal) {
   return topic;
 }
 
-function topicDetails(name, signal) {
-  const summary = div("");
+function topicDetails(route, signal) {
+  const [name, summary] = [route.topic, div("")];
   const list = pagedList({
     filters: [],
     columns: PARTITION_COLUMNS,
@@ -80,10 +80,10 @@ function topicDetails(name, signal) {
       integer(of.end_offset), bytes(of.bytes),
     ],
   }, signal);
-  const search = topicSearch(signal => readTopic(name, signal), signal);
+  const search = topicSearch(signal => readTopic(name, signal), route, signal);
   return [heading(link(TITLE, "topics"), name), search, summary, list.element];
 }
 
 export function topicsView(route, signal) {
-  return route.topic ? topicDetails(route.topic, signal) : topicList(route, signal);
+  return route.topic ? topicDetails(route, signal) : topicList(route, signal);
 }
