@@ -307,6 +307,32 @@ scenario("appends a record once", async (user, page) => {
   await user.sees("may have been appended");
 });
 
+scenario("repeats an append only on request", async (user, page) => {
+  await createLog("enter");
+  await user.opens("log=enter");
+  await page.getByText("Append a record").click();
+  const pressEnter = () => page.getByLabel("Fencing token").press("Enter");
+  await user.fills("Value", "once");
+  await pressEnter();
+  await user.sees("Appended at position 0");
+  await pressEnter();
+  await sleep(500);
+  assert.equal((await api("GET", "/api/v1/logs/enter")).tail, 1);
+  await page.getByRole("button", { name: "Append again" }).press("Enter");
+  await user.sees("Appended at position 1");
+  await page.keyboard.press("Enter");
+
+  await user.fills("Value", "unconfirmed");
+  const loseResponse = route => route.fetch().then(() => route.abort());
+  await page.route("**/records*", loseResponse, { times: 1 });
+  await pressEnter();
+  await user.sees("may have been appended");
+  await pressEnter();
+  await sleep(500);
+  await user.clicks("Newest");
+  await user.seesColumn("Value", ["unconfirmed", "once", "once"]);
+});
+
 scenario("uses S2 streams under their own names", async (user, page) => {
   for (const name of ["S2 streams", "shop-events", STREAM]) await user.follows(name);
   await user.seesColumn("Value", [MARKUP, "first"]);
@@ -325,7 +351,7 @@ scenario("uses S2 streams under their own names", async (user, page) => {
   await user.clicks("Append");
   await user.seesColumn("Value", ["third", MARKUP, "first"]);
   await user.seesColumn("Headers", ["by: me", "", ""]);
-  await user.clicks("Append");
+  await user.clicks("Append again");
   await user.sees("next position is 3");
   await user.searches("first");
   await user.follows("0");

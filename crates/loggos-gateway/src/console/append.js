@@ -1,6 +1,6 @@
 // The form that appends one record.
 
-import { alertBox, div, element, field, form, select } from "./dom.js";
+import { alertBox, button, div, element, field, form, select } from "./dom.js";
 import { fromHex, fromText } from "./value.js";
 
 /** A name must not be empty: S2 would take such a record for a command, such as a trim. */
@@ -17,6 +17,7 @@ function parseHeaders(text) {
 function warnIfUncertain(error) {
   if (!error.status || (error.status >= 500 && error.details.code !== "disk_full")) {
     error.message = `The record may have been appended: check before you retry. ${error.message}`;
+    error.isUncertain = true;
   }
   throw error;
 }
@@ -29,10 +30,20 @@ export function appendForm(source, onAppended, signal) {
   const fence = element("input", { placeholder: "optional" });
   const submit = element("button", { className: "primary" }, "Append");
   const [alert, result] = [alertBox(), element("p", { className: "good", role: "status" })];
+  const again = Object.assign(button("Append again"), { hidden: true });
+  let [isSending, isSent] = [false, false];
+
+  // A fast append finishes between two presses of Enter, or the two clicks of a double click. So a
+  // record that may have been appended must be edited first, or repeated with another button.
+  function update() {
+    submit.disabled = isSending || isSent;
+    again.hidden = isSending || !isSent;
+  }
 
   async function append() {
     alert.textContent = result.textContent = "";
-    submit.disabled = true;
+    isSending = isSent = true;
+    update();
     try {
       const record = {
         value: encoding.value === "hex" ? fromHex(value.value) : fromText(value.value),
@@ -44,20 +55,27 @@ export function appendForm(source, onAppended, signal) {
       result.textContent = `Appended at position ${position}.`;
       onAppended();
     } catch (error) {
+      isSent &&= Boolean(error.isUncertain);
       alert.textContent = error.message;
     } finally {
-      submit.disabled = false;
+      isSending = false;
+      update();
     }
   }
 
-  // A fast append finishes between the two clicks of a double click.
-  submit.onclick = event => event.detail <= 1;
+  again.onclick = event => {
+    again.blur();
+    if (event.detail <= 1) append();
+  };
+  const fields = form("", append,
+    div("row grow", field("Value", value), field("Headers", headers)),
+    div("row",
+      field("Encoding", encoding), field("Only at position", ifTail),
+      field("Fencing token", fence), submit, again));
+  fields.oninput = () => {
+    isSent = false;
+    update();
+  };
   return element("details", { className: "card" },
-    element("summary", {}, "Append a record"),
-    form("", append,
-      div("row grow", field("Value", value), field("Headers", headers)),
-      div("row",
-        field("Encoding", encoding), field("Only at position", ifTail),
-        field("Fencing token", fence), submit)),
-    alert, result);
+    element("summary", {}, "Append a record"), fields, alert, result);
 }
