@@ -7,7 +7,7 @@ import { isDeepStrictEqual } from "node:util";
 import { Kafka, Partitioners, logLevel } from "kafkajs";
 import { chromium } from "playwright-core";
 
-const [executablePath, url, thirdNodeProcess, broker] = process.argv.slice(2);
+const [executablePath, url, broker, servingProcess, thirdNodeProcess] = process.argv.slice(2);
 const ROOT_TOKEN = process.env.LOGGOS_TOKEN;
 const BIG = "1798291948906123457";
 const MARKUP = "<img src=x>";
@@ -654,4 +654,19 @@ scenario("reports a node that stops responding", async user => {
     process.kill(thirdNodeProcess, "SIGCONT");
   }
   await user.sees("healthy");
+});
+
+scenario("shows the age of the figures while its own node hangs", async (user, page) => {
+  await user.sees("healthy");
+  process.kill(servingProcess, "SIGSTOP");
+  try {
+    await page.getByText(/updated \d\ss ago/).waitFor({ timeout: 10_000 });
+    await user.follows("Logs");
+    await user.sees("out of date");
+    assert.equal(await page.getByText("healthy").count(), 0);
+  } finally {
+    process.kill(servingProcess, "SIGCONT");
+  }
+  await user.sees("healthy");
+  assert.equal(await page.locator("#age").textContent(), "");
 });

@@ -47,6 +47,7 @@ const FILES: &[(&str, &str)] = embed![
     "search-panel.js",
     "search.js",
     "sign-in.js",
+    "status.js",
     "streams.js",
     "tasks.js",
     "tier.js",
