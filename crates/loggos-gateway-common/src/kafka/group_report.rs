@@ -3,6 +3,7 @@
 //! Reports only read the logs that store the groups, so they need no coordinator.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 use bytes::Bytes;
 use futures_util::future::try_join_all;
@@ -31,7 +32,7 @@ pub struct GroupReport {
     pub protocol_type: String,
     /// The assignor. Empty while the group has no members.
     pub protocol: String,
-    /// The sum of the partitions' lags.
+    /// The sum of the partitions' lags. One without a committed offset counts from its start.
     pub lag: u64,
     /// The members, sorted by id.
     #[cfg_attr(feature = "schema", schema(inline))]
@@ -67,6 +68,8 @@ pub struct PartitionReport {
     /// The committed offset, if there is one.
     #[cfg_attr(feature = "schema", schema(required))]
     pub offset: Option<u64>,
+    /// The offset of the oldest retained record.
+    pub start_offset: u64,
     /// The offset that the next record will get.
     pub end_offset: u64,
     /// How far the committed offset is behind the end.
@@ -95,8 +98,12 @@ impl GroupReport {
     }
 }
 
+/// Counts a partition without a committed offset in full. Otherwise a consumer that is stuck at its
+/// first record would appear to have caught up.
 fn total_lag(partitions: &[PartitionReport]) -> u64 {
-    partitions.iter().filter_map(|partition| partition.lag).fold(0, u64::saturating_add)
+    let lag =
+        |it: &PartitionReport| it.lag.unwrap_or(it.end_offset.saturating_sub(it.start_offset));
+    partitions.iter().map(lag).fold(0, u64::saturating_add)
 }
 
 /// Reads all consumer groups, sorted by name.
@@ -130,21 +137,21 @@ fn row_bytes(row: &PartitionReport) -> usize {
     size_of::<PartitionReport>() + row.topic.len() + row.member.as_ref().map_or(0, String::len)
 }
 
-/// A topic's id, and the end offsets of its partitions.
+/// A topic's id, and the start and end offsets of its partitions.
 pub struct TopicEnds {
     /// The topic's id. Offsets that were committed under another id belong to a deleted topic.
     pub id: u128,
-    /// The end offset of each partition whose log exists.
-    pub partitions: BTreeMap<i32, u64>,
+    /// The retained offsets of each partition whose log exists.
+    pub partitions: BTreeMap<i32, Range<u64>>,
 }
 
-/// Reads the end offsets of all topics.
+/// Reads the start and end offsets of all topics.
 pub async fn read_ends(client: &Client) -> Result<BTreeMap<String, TopicEnds>, ClientError> {
     let logs = topics::read_logs(client, PARTITION_PREFIX, usize::MAX).await?;
     let topics = topics::read_all(client).await?.into_iter().map(|topic| {
         let ends = (0..)
             .zip(topic.log_names())
-            .filter_map(|(index, log)| Some((index, logs.get(&log)?.tail)));
+            .filter_map(|(index, log)| logs.get(&log).map(|it| (index, it.first..it.tail)));
         (topic.name.clone(), TopicEnds { id: topic.id, partitions: ends.collect() })
     });
     Ok(topics.collect())
@@ -194,12 +201,14 @@ fn report_partitions(
         }
     }
     let rows = rows.into_iter().filter_map(|((topic, partition), (offset, member))| {
-        let end_offset = *ends.get(topic)?.partitions.get(&partition)?;
+        let retained = ends.get(topic)?.partitions.get(&partition)?;
+        let (start_offset, end_offset) = (retained.start, retained.end);
         let (lag, member) = (offset.map(|it| end_offset.saturating_sub(it)), member.cloned());
         Some(PartitionReport {
             topic: topic.to_owned(),
             partition,
             offset,
+            start_offset,
             end_offset,
             lag,
             member,
@@ -214,4 +223,16 @@ fn parse_assignment(assignment: &Bytes) -> Decoded<Vec<(String, Vec<i32>)>> {
     let mut input = Reader::new(assignment.clone(), 0, false);
     input.i16()?;
     input.array(|input| Ok((input.string()?, input.array(Reader::i32)?)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_partition_without_a_commit_counts_in_full() {
+        let unread = PartitionReport { start_offset: 30, end_offset: 100, ..Default::default() };
+        let committed = PartitionReport { offset: Some(98), lag: Some(2), ..unread.clone() };
+        assert_eq!(total_lag(&[unread, committed]), 72);
+    }
 }
