@@ -592,6 +592,25 @@ scenario("opens a hit on its record, and returns to the results", async (user, p
   }
 });
 
+scenario("shows the backlog of a group that has never committed", async user => {
+  const log = await createTopic("unread");
+  await append(log, range(0, 2500));
+  await api("POST", `/api/v1/logs/${log}/trim`, { before: 500 });
+  const consumer = await connect(kafka.consumer({ groupId: "stuck", maxWaitTimeInMs: 200 }));
+  await consumer.subscribe({ topic: "unread" });
+  await consumer.run({ autoCommit: false, eachMessage: async () => {} });
+  const assigned = async () =>
+    (await api("GET", "/api/v1/kafka/groups?prefix=stuck")).groups[0]?.partitions.length;
+  await eventually(assigned, 1);
+  await user.opens("consumers&prefix=stuck");
+  await user.seesColumn("Lag", ["up to 2,000"]);
+  await user.follows("stuck");
+  await user.seesColumn("Committed", ["–"]);
+  await user.seesColumn("Lag", ["up to 2,000"]);
+  await user.opens("topics&prefix=unread");
+  await user.seesColumn("Highest lag", ["2,000"]);
+});
+
 scenario("fits every view into every width", async (user, page) => {
   const views = {
     overview: "overview",

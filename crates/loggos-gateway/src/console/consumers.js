@@ -14,6 +14,16 @@ const MEMBER_COLUMNS = { Member: "text", Instance: "text", Client: "text", Host:
 
 const stateOf = group => (group.state.endsWith("Rebalance") ? "Rebalancing" : group.state);
 
+/** Without a committed offset, the consumer may be anywhere among the retained records. */
+const backlogOf = of => (of.offset == null ? BigInt(of.end_offset) - BigInt(of.start_offset) : 0n);
+const partitionLag = of =>
+  (backlogOf(of) ? `up to ${integer(backlogOf(of))}` : integer(of.lag ?? 0));
+
+function groupLag({ lag, partitions }) {
+  if (!partitions.length) return "unknown";
+  return (partitions.some(backlogOf) ? "up to " : "") + integer(lag);
+}
+
 function groupList(route, signal) {
   const prefix = searchInput(route.prefix);
   const list = pagedList({
@@ -26,7 +36,7 @@ function groupList(route, signal) {
     },
     row: group => [
       link(group.name, "consumers", { group: group.name }), stateOf(group),
-      integer(group.members.length), integer(group.partitions.length), integer(group.lag),
+      integer(group.members.length), integer(group.partitions.length), groupLag(group),
     ],
   }, signal);
   return [heading(TITLE), list.element];
@@ -48,7 +58,7 @@ function groupDetails(name, signal) {
       const group = await readNamed("groups", name, signal);
       if (!group) throw new Error("There is no such consumer group.");
       facts.replaceChildren(figures({
-        State: stateOf(group), Lag: integer(group.lag), Members: integer(group.members.length),
+        State: stateOf(group), Lag: groupLag(group), Members: integer(group.members.length),
         Generation: integer(group.generation), Assignor: group.protocol || MISSING,
       }));
       members.replaceChildren(...memberTable(group));
@@ -56,7 +66,7 @@ function groupDetails(name, signal) {
     },
     row: of => [
       link(of.topic, "topics", { topic: of.topic }), of.partition, integer(of.offset),
-      integer(of.end_offset), integer(of.lag), of.member ?? MISSING,
+      integer(of.end_offset), partitionLag(of), of.member ?? MISSING,
     ],
   }, signal);
   return [heading(link(TITLE, "consumers"), name), facts, list.element, members];

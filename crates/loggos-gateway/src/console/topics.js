@@ -11,6 +11,8 @@ const TITLE = "Kafka topics";
 const TOPIC_COLUMNS = { Topic: "text", Partitions: "", Offsets: "", Size: "", "Highest lag": "" };
 const PARTITION_COLUMNS = { Partition: "left", Log: "text", Start: "", End: "", Size: "" };
 const SETTING_COLUMNS = { Setting: "text", Value: "text", "Set for": "" };
+const LAG_NOTE = "If a group has no committed offset in one of its partitions, the whole partition "
+  + "counts as lag.";
 
 function highestLag(topic) {
   const lags = Object.values(topic.lag_by_group).map(BigInt);
@@ -52,7 +54,7 @@ function summaryOf(topic) {
       Size: bytes(topic.bytes), "Highest lag": highestLag(topic),
     }),
     section("Consumer groups", { Group: "text", Lag: "" }, groups, "No group reads this topic."),
-    hint(groups.length > 0 && "Lag omits the partitions in which a group has no committed offset."),
+    hint(groups.length > 0 && LAG_NOTE),
     section("Settings", SETTING_COLUMNS, settings, "All settings have their default values."),
     element("h2", {}, "Partitions"),
   ];
