@@ -107,9 +107,12 @@ impl Uring {
             self.ops.get(id),
             Op::Flush { .. } | Op::WriteFlush(_) | Op::SyncFolder { .. }
         );
+        // The kernel cancels an operation for which it cannot start a worker, for example at a
+        // limit on processes. That one has not begun, and is repeated until the limit lifts.
+        let is_unstarted = -result == libc::ECANCELED;
         // Never retry a failed flush: the kernel could then report success for data that it has
         // dropped.
-        if again && !is_flush && self.ops.attempt(id) <= ATTEMPTS_MAX {
+        if is_unstarted || (again && !is_flush && self.ops.attempt(id) <= ATTEMPTS_MAX) {
             self.stats.retries += 1;
             return self.submit_disk(id);
         }

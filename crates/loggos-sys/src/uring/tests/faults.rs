@@ -129,6 +129,16 @@ fn repeats_writes_after_eintr_and_eagain() {
 }
 
 #[test]
+fn an_operation_that_found_no_worker_is_no_failure_of_the_disk() {
+    let Some(()) = ring_or_skip() else { return };
+    let mut it = one_file(LogSync::Dsync);
+    fail_some(&mut it.uring, 3 * ATTEMPTS_MAX, libc::ECANCELED, is_write);
+    write_blocks(&mut it, Token(1), 3);
+    assert_eq!(wait_for(&mut it.uring, Token(1)).result.unwrap(), 3 * 4096);
+    assert_eq!(blocks(&mut it.uring, it.file, 4), [0x42, 0x42, 0x42, 0]);
+}
+
+#[test]
 fn repetition_is_bounded() {
     let Some(()) = ring_or_skip() else { return };
     let mut it = one_file(LogSync::Dsync);
