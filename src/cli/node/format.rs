@@ -163,6 +163,9 @@ pub(super) fn lock_new(data: &Path) -> Result<(DirectStorage, DirLock), CliError
     make_folder(data).map_err(|error| CliError::file(data, error))?;
     require_real_disk(data).map_err(CliError::usage)?;
     let lock = lock_data_dir(data).map_err(CliError::usage)?;
+    loggos_sys::shared::overwrite_in_place(data).map_err(|error| {
+        CliError::file(data, format!("cannot turn off btrfs's copy-on-write (chattr +C): {error}"))
+    })?;
     Ok((DirectStorage::new(data).map_err(|error| CliError::file(data, error))?, lock))
 }
 
