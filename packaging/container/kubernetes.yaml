@@ -79,7 +79,7 @@ spec:
           startupProbe: { httpGet: { path: /healthz, port: http }, failureThreshold: 30 }
           livenessProbe: { httpGet: { path: /healthz, port: http }, timeoutSeconds: 5 }
           readinessProbe: { httpGet: { path: /readyz, port: http }, timeoutSeconds: 5 }
-          resources: { requests: { cpu: "1", memory: 1Gi } }
+          resources: { requests: { cpu: "1", memory: 1Gi }, limits: { memory: 1Gi } }
           volumeMounts:
             - { name: data, mountPath: /data }
             - { name: tls, mountPath: /tls, readOnly: true }

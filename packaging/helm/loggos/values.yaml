@@ -27,8 +27,13 @@ storage:
   # Empty for the default storage class.
   className: ""
 
+# A node divides its memory limit among its caches, clients and keys. Without `limits.memory`, the
+# limit is the request.
 resources:
   requests: { cpu: "1", memory: 1Gi }
+
+# More labels for the members' pods.
+podLabels: {}
 
 # No two members share a value of this node label. Empty turns the rule off.
 antiAffinityKey: kubernetes.io/hostname

@@ -19,7 +19,7 @@ spec:
     matchLabels: {{ include "loggos.labels" . }}
   template:
     metadata:
-      labels: {{ include "loggos.labels" . }}
+      labels: {{ merge (include "loggos.labels" . | fromYaml) (.Values.podLabels | default dict) | toJson }}
     spec:
       # Service links would add variables that begin with LOGGOS_.
       enableServiceLinks: false
@@ -131,7 +131,11 @@ spec:
           startupProbe: { httpGet: { path: /healthz, port: http }, failureThreshold: 30 }
           livenessProbe: { httpGet: { path: /healthz, port: http }, timeoutSeconds: 5 }
           readinessProbe: { httpGet: { path: /readyz, port: http }, timeoutSeconds: 5 }
-          resources: {{ toJson .Values.resources }}
+          {{- $resources := deepCopy (.Values.resources | default dict) }}
+          {{- with ($resources.requests).memory }}
+          {{- $resources = merge $resources (dict "limits" (dict "memory" .)) }}
+          {{- end }}
+          resources: {{ toJson $resources }}
           securityContext:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true
