@@ -12,10 +12,12 @@ use tokio::time::sleep;
 use crate::accounts::Accounts;
 use crate::brokers::Brokers;
 use crate::early_gaps::EarlyGaps;
+use crate::group_history::Standings;
 use crate::groups::Groups;
 use crate::options::KafkaOptions;
 use crate::outcome_waits::OutcomeWaits;
 use crate::own_replicas::OwnReplicas;
+use crate::scanned_times::ScannedTimes;
 use crate::tails::{Pollers, Tails, poll_options};
 use crate::time_bounds::TimeBounds;
 use crate::topics::Topics;
@@ -35,7 +37,10 @@ pub(crate) struct App {
     pub(crate) own_replicas: Arc<OwnReplicas>,
     pub(crate) tails: Tails,
     pub(crate) time_bounds: TimeBounds,
+    /// One for each isolation level, because aborted records count only for one of them.
+    pub(crate) scanned_times: [ScannedTimes; 2],
     pub(crate) early_gaps: EarlyGaps,
+    pub(crate) standings: Standings,
     pub(crate) outcome_waits: OutcomeWaits,
     pub(crate) pauses: Arc<ProcessPauses>,
     /// Notified when a client is turned away because there are too many connections.
@@ -66,7 +71,9 @@ impl App {
             pauses: ProcessPauses::start(),
             crowded: Notify::new(),
             time_bounds: TimeBounds::default(),
+            scanned_times: Default::default(),
             early_gaps: EarlyGaps::default(),
+            standings: Standings::default(),
             outcome_waits: OutcomeWaits::default(),
             may_compress: AtomicBool::new(false),
             has_producers: OnceCell::new(),

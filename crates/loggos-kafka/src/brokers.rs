@@ -110,7 +110,7 @@ impl Brokers {
         Some(leader)
     }
 
-    /// Whether a Paxos group has had another leader, or none, at some time within the last `span`.
+    /// Whether another broker, or none, may have led a Paxos group within the last `span`.
     pub(crate) fn has_changed_leader(&self, group: GroupId, span: Duration) -> bool {
         let groups = self.groups.borrow();
         let changed_at = groups.get(usize::from(group.0)).and_then(|of| of.leader_changed_at);
@@ -292,10 +292,24 @@ impl Brokers {
                 tracking,
                 join_all(maintained),
                 registry.stay_registered(),
+                self.track_brokers(registry),
                 self.supervise(registry)
             );
         };
         tokio::join!(registry.table.keep_following(), take_part);
+    }
+
+    /// A broker that comes or goes can change who stands for any group's leader.
+    async fn track_brokers(&self, registry: &Registry) {
+        let ids = || Vec::from_iter(registry.brokers().iter().map(|broker| broker.id));
+        let (mut rows, mut known) = (registry.table.subscribe(), ids());
+        while rows.changed().await.is_ok() {
+            if std::mem::replace(&mut known, ids()) != known {
+                let now = Some(Instant::now());
+                self.groups
+                    .send_modify(|all| all.iter_mut().for_each(|of| of.leader_changed_at = now));
+            }
+        }
     }
 
     async fn supervise(&self, registry: &Registry) {

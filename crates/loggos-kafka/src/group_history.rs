@@ -1,30 +1,75 @@
-//! What a connection has asked about consumer groups, which tells a tool from a former member.
+//! What clients have lately asked about consumer groups. It tells a commit from before a restore or
+//! a recovery from a new one; see `api/outdated_offsets.rs`.
 
+use std::collections::HashMap;
+use std::hash::{BuildHasher, RandomState};
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 
+/// Beyond this, a gateway forgets them all, as it does when it restarts.
+const POSITIONS_MAX: usize = 256 * 1024;
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// The history of one connection.
 #[derive(Debug, Default)]
 pub(crate) struct GroupHistory {
-    was_unknown: AtomicBool,
+    unknown_in: Mutex<Option<String>>,
     has_inspected: AtomicBool,
 }
 
 impl GroupHistory {
     /// Called when a group does not know the connection's member.
-    pub(crate) fn note_unknown_member(&self) {
-        self.was_unknown.store(true, Ordering::Relaxed);
+    pub(crate) fn note_unknown_member(&self, group: &str) {
+        *lock(&self.unknown_in) = Some(group.to_owned());
     }
 
-    /// Called when the connection reads a group's offsets or state, as tools and new consumers do
-    /// before they commit.
+    /// Called when the connection reads a group's offsets or state, as tools do before they commit.
     pub(crate) fn note_inspection(&self) {
         self.has_inspected.store(true, Ordering::Relaxed);
     }
 
-    pub(crate) fn was_unknown(&self) -> bool {
-        self.was_unknown.load(Ordering::Relaxed)
+    pub(crate) fn was_unknown_in(&self, group: &str) -> bool {
+        lock(&self.unknown_in).as_deref() == Some(group)
     }
 
     pub(crate) fn has_inspected(&self) -> bool {
         self.has_inspected.load(Ordering::Relaxed)
+    }
+}
+
+/// What a gateway has seen of a group's position in a partition that has diverged.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Standing {
+    /// A consumer has asked for the committed offset, so it resumes from there.
+    Resumed,
+    /// An old position has been refused.
+    Refused,
+}
+
+/// A group, a topic and a partition.
+pub(crate) type PositionKey<'a> = (&'a str, &'a str, i32);
+
+/// The standings on all connections, because a pipeline reads its offsets on one and commits them
+/// on another. Names are hashed, so that long ones take no memory.
+#[derive(Debug, Default)]
+pub(crate) struct Standings {
+    by_hash: Mutex<HashMap<u64, Standing>>,
+    hasher: RandomState,
+}
+
+impl Standings {
+    pub(crate) fn get(&self, key: PositionKey<'_>) -> Option<Standing> {
+        lock(&self.by_hash).get(&self.hasher.hash_one(key)).copied()
+    }
+
+    pub(crate) fn set(&self, key: PositionKey<'_>, standing: Standing) {
+        let mut all = lock(&self.by_hash);
+        if all.len() >= POSITIONS_MAX {
+            all.clear();
+        }
+        all.insert(self.hasher.hash_one(key), standing);
     }
 }

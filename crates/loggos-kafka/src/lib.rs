@@ -34,6 +34,7 @@ mod outcome_waits;
 mod own_replicas;
 mod pacer;
 pub mod records;
+mod scanned_times;
 mod server;
 mod settings;
 mod store_errors;

@@ -18,6 +18,7 @@ pub(super) struct ConsumerGroupDescribe {
 }
 
 async fn describe(caller: &Caller, group: &str) -> Result<ConsumerGroup, Code> {
+    caller.group_history.note_inspection();
     let (header, members) = described_shard(caller, group)?.describe_consumers(group).await?;
     let shares = members.iter().flat_map(|member| [&member.assigned, &member.target]);
     if shares.flat_map(|it| Partition::by_topic(it)).any(|it| !caller.sees_topic(&it[0].topic)) {

@@ -20,6 +20,7 @@ impl Call for DescribeGroups {
     }
 
     async fn serve(self, caller: &Caller, out: &mut Writer) {
+        caller.group_history.note_inspection();
         let mut results = Vec::new();
         for group in &self.groups {
             results.push((

@@ -51,9 +51,9 @@ pub(super) fn code_of<T>(result: &Result<T, Code>) -> Code {
 }
 
 /// Like [`code_of`], for a member's request. Notes if its group does not know the member.
-pub(super) fn code_for_member<T>(caller: &Caller, result: &Result<T, Code>) -> Code {
+pub(super) fn code_for_member<T>(caller: &Caller, group: &str, result: &Result<T, Code>) -> Code {
     if code_of(result) == Code::UnknownMemberId {
-        caller.group_history.note_unknown_member();
+        caller.group_history.note_unknown_member(group);
     }
     code_of(result)
 }
@@ -72,7 +72,6 @@ pub(super) fn may_describe(caller: &Caller, group: &str) -> bool {
 
 /// Like [`shard`], but for requests that change nothing.
 pub(super) fn described_shard<'a>(caller: &'a Caller, group: &str) -> Result<&'a Shard, Code> {
-    caller.group_history.note_inspection();
     let is_permitted = may_describe(caller, group);
     is_permitted.then(|| caller.app.groups.shard(group)).ok_or(Code::GroupAuthorizationFailed)
 }

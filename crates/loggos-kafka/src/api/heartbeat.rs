@@ -20,6 +20,6 @@ impl Call for Heartbeat {
         let Heartbeat { group, claim } = self;
         let result = async { shard(caller, &group)?.heartbeat(&group, claim).await }.await;
         out.since(1, Writer::throttle_time);
-        out.i16(code_for_member(caller, &result));
+        out.i16(code_for_member(caller, &group, &result));
     }
 }

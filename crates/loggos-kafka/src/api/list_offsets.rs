@@ -137,8 +137,13 @@ async fn find(
         LATEST_TIERED => {
             Ok((status.first..first_local(caller, &status).await?).next_back().map(at))
         }
-        HIGHEST_TIMESTAMP => Box::pin(Search::new(caller, client, &status).highest()).await,
-        0.. => Box::pin(Search::new(caller, client, &status).first_since(timestamp_ms)).await,
+        HIGHEST_TIMESTAMP => {
+            Box::pin(Search::new(caller, (client, isolation), &status).highest()).await
+        }
+        0.. => {
+            Box::pin(Search::new(caller, (client, isolation), &status).first_since(timestamp_ms))
+                .await
+        }
         _ => return Err(Code::UnsupportedVersion.because("this kind of offset is unknown")),
     };
     found.map_err(partition_failure)

@@ -1,7 +1,9 @@
 //! OffsetCommit: stores a consumer group's offsets, and replies once they are durable.
 
 use super::call::Call;
-use super::group_requests::{TopicAccess, code_for_member, read_claim, refresh_topics, shard};
+use super::group_requests::{
+    TopicAccess, code_for_member, code_of, read_claim, refresh_topics, shard,
+};
 use super::outdated_offsets;
 use crate::caller::Caller;
 use crate::error::Code;
@@ -103,7 +105,11 @@ impl Call for OffsetCommit {
     }
 
     async fn serve(mut self, caller: &Caller, out: &mut Writer) {
-        let code = code_for_member(caller, &self.commit(caller).await);
+        let result = self.commit(caller).await;
+        let code = match self.claim.generation {
+            0.. => code_for_member(caller, &self.group, &result),
+            _ => code_of(&result),
+        };
         out.since(3, Writer::throttle_time);
         self.topics.write(code, out);
     }

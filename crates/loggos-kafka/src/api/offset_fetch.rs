@@ -9,6 +9,7 @@ use futures_util::future::join_all;
 
 use super::call::Call;
 use super::group_requests::{code_of, described_shard, distinct_groups, refresh_topics};
+use super::outdated_offsets::note_resumption;
 use super::topic_lookup::Selection;
 use crate::caller::Caller;
 use crate::error::Code;
@@ -63,6 +64,9 @@ impl Query {
             (shard.fetch(&self.group, self.wanted.clone()).await?, Partitions::new())
         };
         refresh_topics(caller).await?;
+        caller.group_history.note_inspection();
+        // Tools that monitor groups ask for all offsets instead of naming partitions.
+        self.wanted.iter().for_each(|named| note_resumption(caller, &self.group, named));
         let mut visible = OffsetsByTopic::new();
         for (name, mut offsets) in stored {
             let topic = caller.app.topics.cached(&name);

@@ -2,12 +2,11 @@
 //!
 //! A member's commit is refused by its group, which has removed the member. But aiokafka also
 //! commits without a member id or a leader epoch: in transactions, and once it has left its group.
-//! Such a commit looks like a tool's, so it is judged by what its connection has done before.
-
-use loggos_gateway_common::kafka::groups::TopicOffsets;
+//! Such a commit looks like a tool's, so it is judged by what clients have asked before.
 
 use crate::caller::Caller;
 use crate::error::Code;
+use crate::group_history::Standing;
 use crate::groups::{Claim, OffsetsByTopic, Partitions, Shard, State};
 
 /// Fails if the commit comes from a consumer that has outlived a restore or a recovery.
@@ -22,7 +21,7 @@ pub(super) async fn check(
     }
     let (history, doubtful) = (&caller.group_history, beyond_divergence(caller, offsets));
     let is_outdated = !doubtful.is_empty()
-        && (history.was_unknown()
+        && (history.was_unknown_in(group)
             || (!history.has_inspected()
                 && awaits_its_members(caller, shard, group, doubtful).await?));
     if is_outdated {
@@ -34,6 +33,21 @@ pub(super) async fn check(
         return Err(Code::UnknownMemberId);
     }
     Ok(())
+}
+
+/// Notes that a consumer has asked where to resume in these partitions.
+pub(super) fn note_resumption(caller: &Caller, group: &str, partitions: &Partitions) {
+    for (name, indexes) in partitions.iter().filter(|(name, _)| end_of(caller, name, 0).is_some()) {
+        for index in indexes {
+            caller.app.standings.set((group, name, *index), Standing::Resumed);
+        }
+    }
+}
+
+/// Where a restore or a recovery has left a partition's end.
+fn end_of(caller: &Caller, topic: &str, index: i32) -> Option<i64> {
+    let topic = caller.app.topics.cached(topic)?;
+    Some(topic.divergence_into(caller.client.cluster_id()?.0)?.end(index) as i64)
 }
 
 /// The partitions whose offset is beyond the end that a restore or a recovery has left, without the
@@ -52,23 +66,34 @@ fn beyond_divergence(caller: &Caller, offsets: &OffsetsByTopic) -> Partitions {
     partitions
 }
 
-/// Whether the group has lost its members, and has yet to pass the divergence in these partitions.
+/// Whether the group has had members, and in one of these partitions has neither passed the
+/// divergence nor resumed. Any offset that it got now would become its members' position.
 async fn awaits_its_members(
     caller: &Caller,
     shard: &Shard,
     group: &str,
     partitions: Partitions,
 ) -> Result<bool, Code> {
-    let stored = shard.fetch(group, Some(partitions)).await?;
-    let is_behind = |(name, of_topic): (&String, &TopicOffsets)| {
-        let topic = caller.app.topics.cached(name)?;
-        let divergence = topic.divergence_into(caller.client.cluster_id()?.0)?;
-        let mut offsets = of_topic.partitions.iter();
-        Some(offsets.any(|(index, old)| old.offset <= divergence.end(*index) as i64))
-    };
-    if !stored.iter().any(|of_topic| is_behind(of_topic) == Some(true)) {
+    let stored = shard.fetch(group, Some(partitions.clone())).await?;
+    let header = shard.describe(group).await?.header;
+    if header.protocol_type.is_empty() {
         return Ok(false);
     }
-    let header = shard.describe(group).await?.header;
-    Ok(header.state == State::Empty && !header.protocol_type.is_empty())
+    let (standings, mut awaits) = (&caller.app.standings, false);
+    for (name, indexes) in &partitions {
+        for &index in indexes {
+            let old = stored.get(name).and_then(|of_topic| of_topic.partitions.get(&index));
+            let has_passed = old.map(|old| old.offset) > end_of(caller, name, index);
+            let has_resumed = match standings.get((group, name, index)) {
+                Some(standing) => standing == Standing::Resumed,
+                // The members may have resumed under an earlier coordinator.
+                None => header.state == State::Stable,
+            };
+            if !has_passed && !has_resumed {
+                standings.set((group, name, index), Standing::Refused);
+                awaits = true;
+            }
+        }
+    }
+    Ok(awaits)
 }

@@ -25,7 +25,7 @@ impl Call for SyncGroup {
         let SyncGroup { group, request } = self;
         let result = async { shard(caller, &group)?.synchronize(&group, request).await }.await;
         out.since(1, Writer::throttle_time);
-        out.i16(code_for_member(caller, &result));
+        out.i16(code_for_member(caller, &group, &result));
         let (header, assignment) = result.ok().unzip();
         out.since(5, |out| {
             out.nullable_string(header.as_ref().map(|header| header.protocol_type.as_str()));

@@ -37,7 +37,7 @@ pub(crate) struct GroupView {
     pub has_epochs: bool,
     /// When the gateway lost contact with the leader, if it has not found a running one since.
     pub leader_lost_at: Option<Instant>,
-    /// When the gateway last saw the leader change.
+    /// When the gateway last saw the leader, or the set of brokers, change.
     pub leader_changed_at: Option<Instant>,
 }
 

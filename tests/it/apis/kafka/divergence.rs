@@ -97,12 +97,13 @@ fn a_restore_ends_the_epoch_and_the_memberships_of_its_backup() {
     seen.assert_diverged(&brokers[0], 10, 25);
     member.kafka = Consumer::at_coordinator(&brokers, "g").0.kafka;
     assert_eq!(member.commit("t", 20, ""), Err(Code::UnknownMemberId.into()));
-    // This connection has not read the group.
+    // Like aiokafka after it has left its group, and like KafkaJS, which first finds the coordinator.
     let mut outsider = Consumer::new(Kafka::connect(&brokers[0]), "g");
-    // Like aiokafka after it has left its group, and then like a tool.
+    outsider.find().unwrap();
     assert_eq!(outsider.commit("t", 20, ""), Err(Code::UnknownMemberId.into()));
-    outsider.kafka = Kafka::connect(&brokers[0]);
-    assert_eq!(outsider.fetch("t"), Ok((5, String::new())));
+    // Like a new pipeline, which reads its offsets on one connection, and commits on another.
+    let mut reader = Consumer::new(Kafka::connect(&brokers[0]), "g");
+    assert_eq!(reader.fetch("t"), Ok((5, String::new())));
     assert_eq!(outsider.commit("t", 20, ""), Ok(()), "it is empty");
     // Like aiokafka, the member now commits without a generation.
     outsider.kafka = member.kafka;

@@ -15,8 +15,10 @@ use loggos_protocol::kafka::{
     INFLATED_BYTES_MAX, KafkaRecord, RecordStream, StoredBatch, TimeBound, timestamp_of,
 };
 
+use super::Isolation;
 use crate::accounts::{Account, Usage};
 use crate::caller::Caller;
+use crate::scanned_times::ScannedTimes;
 use crate::store_errors;
 
 /// A binary search ends when about this much is left to scan.
@@ -41,14 +43,21 @@ pub(crate) struct Search<'a> {
     client: Client,
     /// The account whose quota and memory the reads use.
     account: Option<&'a Account>,
+    scanned: Option<&'a ScannedTimes>,
     kept: Range<u64>,
     /// The number of average-sized records in [`WINDOW_BYTES`].
     window: u64,
 }
 
 impl<'a> Search<'a> {
-    pub(super) fn new(caller: &'a Caller, client: &Client, log: &LogStatus) -> Search<'a> {
-        Search { account: Some(&caller.account), ..Search::without_quota(client, log) }
+    pub(super) fn new(
+        caller: &'a Caller,
+        (client, isolation): (&Client, Isolation),
+        log: &LogStatus,
+    ) -> Search<'a> {
+        let scanned =
+            Some(&caller.app.scanned_times[usize::from(isolation == Isolation::Committed)]);
+        Search { account: Some(&caller.account), scanned, ..Search::without_quota(client, log) }
     }
 
     pub(crate) fn without_quota(client: &Client, log: &LogStatus) -> Search<'a> {
@@ -56,6 +65,7 @@ impl<'a> Search<'a> {
         Search {
             client: client.of_log(LogId(log.log)),
             account: None,
+            scanned: None,
             kept: log.first..log.tail,
             window: WINDOW_BYTES.div_ceil(average_bytes.max(1)),
         }
@@ -161,8 +171,13 @@ impl<'a> Search<'a> {
         mut least_ms: i64,
         goal: Goal,
     ) -> Result<Option<Found>, ClientError> {
-        let mut best = None;
-        while !range.is_empty() {
+        let (mut best, log) = (None, self.client.log());
+        loop {
+            range.start =
+                self.scanned.map_or(range.start, |of| of.skip(log, range.start, least_ms));
+            if range.is_empty() {
+                return Ok(best);
+            }
             let needs_one = range.end - range.start == 1;
             let read = self.read(range.start, if needs_one { 1 } else { READ_BYTES }).await?;
             for part in &read.parts {
@@ -178,9 +193,11 @@ impl<'a> Search<'a> {
                 }
                 tokio::task::consume_budget().await;
             }
+            if let Some((scanned, highest_ms)) = self.scanned.zip(highest_of(&read)) {
+                scanned.note(log, range.start..read.next.0, highest_ms);
+            }
             range.start = read.next.0;
         }
-        Ok(best)
     }
 
     /// Reads from `offset`, or from the log's first record if `offset` has been trimmed.
@@ -210,6 +227,14 @@ impl<'a> Search<'a> {
 enum Goal {
     First,
     Highest,
+}
+
+fn highest_of(read: &StoredRead) -> Option<i64> {
+    let of_part = |part: &Part| match part {
+        Part::Batch(part) => Some(part.batch().header.highest_ms()),
+        Part::Records(_) => candidates(part, i64::MIN).map(|found| found.timestamp_ms).max(),
+    };
+    read.parts.iter().filter_map(of_part).max()
 }
 
 /// Yields the offset and timestamp of each record in `part`. Skips a batch whose header shows that
