@@ -139,6 +139,7 @@ impl EmbeddedOptions {
             backend: Default::default(),
             pin: Vec::new(),
             memory_bytes: self.memory_bytes,
+            client_memory: loggos_reactor::client_memory(self.memory_bytes),
             preallocate_bytes: self
                 .preallocate_bytes
                 .unwrap_or(preallocate_bytes_default(free_bytes, 1)),

@@ -14,6 +14,7 @@ mod keys;
 mod large_appends;
 mod limits;
 mod lost_records;
+mod memory;
 mod ndjson;
 mod parameters;
 mod public_paths;

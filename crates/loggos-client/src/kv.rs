@@ -28,7 +28,7 @@ pub use loggos_protocol::kv::{
     LeaseId, LeaseStatus, Once, Op, OpResult, Outcome, Put, Range, RangeResult, Rejection,
     Relation, Revision, Settings, SortBy, SpaceStatus, Txn, TxnResult,
 };
-pub use space::KeySpace;
+pub use space::{KeySpace, ResultLimit};
 pub use watch::Watch;
 
 use crate::{ClientError, ErrorCode, NodeId};

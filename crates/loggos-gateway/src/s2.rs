@@ -10,6 +10,7 @@ mod clock;
 mod cursor;
 mod error;
 mod extract;
+mod frames;
 mod grant;
 mod headers;
 mod read;

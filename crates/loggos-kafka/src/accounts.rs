@@ -173,7 +173,7 @@ pub(crate) struct Accounts {
 
 impl Accounts {
     pub(crate) fn new(client: Client, options: &KafkaOptions) -> Accounts {
-        let (quota, budgets) = (options.quota, Budgets::default());
+        let (quota, budgets) = (options.quota, Budgets::new(&options.memory));
         let open = || Arc::new(Account::new(Token::root(), None, quota, budgets.clone()));
         let open = options.client.token.is_none().then(open);
         let lookups = Lookups::new(LOOKUPS_MAX);

@@ -1,11 +1,16 @@
 //! Limits the memory that requests and responses hold. At a limit, a connection waits.
+//!
+//! Each kind of use has a budget of its own, and also counts against the budget of the process.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::FutureExt;
+use loggos_budget::{Account, Charge, ORDINARY_BYTES_MAX};
 use loggos_gateway_common::metrics::METRICS;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::task::unconstrained;
+use tokio::time::sleep;
 
 /// The size of each gateway-wide budget except `huge_requests`.
 const GATEWAY_BYTES: usize = 64 << 20;
@@ -15,6 +20,11 @@ pub(crate) const SHARE_BYTES: usize = GATEWAY_BYTES / 4;
 /// The maximum size of a Produce request, equal to Kafka's default. Some clients send their whole
 /// backlog in requests of this size.
 pub(crate) const PRODUCE_BYTES_MAX: usize = 100 << 20;
+/// The part of a budget for which nobody queues. Without it, a client would wait until every
+/// stalled client ahead of it had taken its turn and been disconnected.
+const BYPASS_BYTES: usize = 8 << 20;
+/// How often a reservation checks whether the other ports have freed memory.
+const PROCESS_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The memory budgets. To avoid deadlocks, a task that holds memory from one of them may wait only
 /// for a budget that is listed after it.
@@ -35,22 +45,26 @@ pub(crate) struct Budgets {
     pub(crate) sessions: Budget,
 }
 
-impl Default for Budgets {
-    fn default() -> Budgets {
-        let [requests, appends, fetches, huge_fetches, sessions] =
-            [GATEWAY_BYTES; 5].map(Budget::new);
+impl Budgets {
+    pub(crate) fn new(process: &loggos_budget::Budget) -> Budgets {
+        let budget = |size, bypass_size, rule| Budget {
+            share: None,
+            whole: Pool::new(size),
+            bypass: Pool::new(bypass_size),
+            process: process.account(),
+            rule,
+        };
         Budgets {
-            huge_requests: Budget::new(2 * PRODUCE_BYTES_MAX),
-            requests,
-            appends,
-            fetches,
-            huge_fetches,
-            sessions,
+            huge_requests: budget(2 * PRODUCE_BYTES_MAX, 0, Rule::Waits),
+            requests: budget(GATEWAY_BYTES, BYPASS_BYTES, Rule::Waits),
+            appends: budget(GATEWAY_BYTES, 0, Rule::Overdraws),
+            fetches: budget(GATEWAY_BYTES, BYPASS_BYTES, Rule::Waits),
+            huge_fetches: budget(GATEWAY_BYTES, 0, Rule::Waits),
+            // Sessions stay while their clients are idle, so they must never fill the process's.
+            sessions: budget(GATEWAY_BYTES.min(process.bytes_max() / 4), 0, Rule::Waits),
         }
     }
-}
 
-impl Budgets {
     /// Creates the budgets of one access token. Their reservations also count against `self`.
     pub(crate) fn share(&self) -> Budgets {
         Budgets {
@@ -74,21 +88,36 @@ impl Pool {
     fn new(size: usize) -> Pool {
         Pool { free: Arc::new(Semaphore::new(size)), size }
     }
+
+    async fn acquire(&self, bytes: usize) -> Option<OwnedSemaphorePermit> {
+        assert!(bytes <= self.size, "a larger reservation would wait for ever");
+        if self.free.available_permits() < bytes {
+            METRICS.memory_waits.inc();
+        }
+        self.free.clone().acquire_many_owned(bytes as u32).await.ok()
+    }
+}
+
+/// What a reservation does while the process's budget is full.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Rule {
+    Waits,
+    /// For work that frees the memory of its request. If it waited, nothing might ever be freed.
+    Overdraws,
 }
 
 #[derive(Clone, Debug)]
 pub(crate) struct Budget {
     share: Option<Pool>,
     whole: Pool,
+    bypass: Pool,
+    process: Account,
+    rule: Rule,
 }
 
 impl Budget {
-    fn new(size: usize) -> Budget {
-        Budget { share: None, whole: Pool::new(size) }
-    }
-
     fn share(&self, size: usize) -> Budget {
-        Budget { share: Some(Pool::new(size)), whole: self.whole.clone() }
+        Budget { share: Some(Pool::new(size)), ..self.clone() }
     }
 
     fn pools(&self) -> impl Iterator<Item = &Pool> {
@@ -97,13 +126,19 @@ impl Budget {
 
     /// Reserves bytes for optional work, provided that half of the budget stays free.
     pub(crate) fn reserve_spare(&self, bytes: usize) -> Option<Reservation> {
-        let is_plenty =
-            self.pools().all(|pool| pool.free.available_permits() >= bytes + pool.size / 2);
+        let is_plenty = !self.process.budget().is_half_used()
+            && self.pools().all(|pool| pool.free.available_permits() >= bytes + pool.size / 2);
         is_plenty.then(|| self.try_reserve(bytes)).flatten()
     }
 
     pub(crate) fn try_reserve(&self, bytes: usize) -> Option<Reservation> {
-        unconstrained(self.reserve(bytes)).now_or_never()
+        let fits = self.pools().all(|pool| bytes <= pool.size);
+        fits.then(|| unconstrained(self.reserve(bytes)).now_or_never()).flatten()
+    }
+
+    /// Counts memory that is already allocated, and that has yet to wait for its reservation.
+    pub(crate) fn try_charge(&self, bytes: usize) -> Option<Charge> {
+        self.process.try_charge(bytes)
     }
 
     /// How much of `bytes` to reserve, for a caller that can manage with less. Once half of the
@@ -111,40 +146,60 @@ impl Budget {
     /// callers leave some room.
     pub(crate) fn ration(&self, bytes: usize) -> usize {
         let plenty = |pool: &Pool| 2.0 * pool.free.available_permits() as f64 / pool.size as f64;
-        (bytes as f64 * self.pools().map(plenty).fold(1.0, f64::min).powi(3)) as usize
+        let own = (bytes as f64 * self.pools().map(plenty).fold(1.0, f64::min).powi(3)) as usize;
+        own.min(self.process.budget().ration(bytes))
     }
 
     /// Reserves `bytes`, waiting until that much is free.
     pub(crate) async fn reserve(&self, bytes: usize) -> Reservation {
         let mut reservation = Reservation::default();
-        for (permit, pool) in reservation.0.iter_mut().zip(self.pools()) {
-            assert!(bytes <= pool.size, "a larger reservation would wait for ever");
-            if pool.free.available_permits() < bytes {
-                METRICS.memory_waits.inc();
-            }
-            *permit = pool.free.clone().acquire_many_owned(bytes as u32).await.ok();
+        if let Some(share) = &self.share {
+            reservation.permits[0] = share.acquire(bytes).await;
         }
+        let bypass = || self.bypass.free.clone().try_acquire_many_owned(bytes as u32).ok();
+        let bypass = (self.whole.free.available_permits() < bytes).then(bypass).flatten();
+        reservation.has_bypassed = bypass.is_some();
+        reservation.permits[1] = match bypass {
+            Some(permit) => Some(permit),
+            None => self.whole.acquire(bytes).await,
+        };
+        let process = self.process.budget();
+        if self.rule == Rule::Waits && !process.has_room(bytes) {
+            METRICS.memory_waits.inc();
+            // Ordinary ones have queued for their permits, so only a few of them wait here.
+            while !process.has_room(bytes) || (bytes > ORDINARY_BYTES_MAX && process.is_tight()) {
+                sleep(PROCESS_POLL_INTERVAL).await;
+            }
+        }
+        reservation.charge = Some(self.process.charge(bytes));
         reservation
     }
 }
 
 /// Bytes that return to their budget when this is dropped.
 #[derive(Debug, Default)]
-pub(crate) struct Reservation([Option<OwnedSemaphorePermit>; 2]);
+pub(crate) struct Reservation {
+    permits: [Option<OwnedSemaphorePermit>; 2],
+    charge: Option<Charge>,
+    has_bypassed: bool,
+}
 
 impl Reservation {
     /// Keeps this many bytes, and releases the rest.
     pub(crate) fn shrink_to(&mut self, bytes: usize) {
-        for permit in self.0.iter_mut().flatten() {
+        for permit in self.permits.iter_mut().flatten() {
             drop(permit.split(permit.num_permits().saturating_sub(bytes)));
         }
+        self.charge.iter_mut().for_each(|charge| charge.resize(charge.bytes().min(bytes)));
     }
 
     /// Whether other tasks may be waiting for this memory. A waiting task takes all free bytes, so
     /// this checks for an exhausted budget.
     pub(crate) fn is_contended(&self) -> bool {
-        let mut held = self.0.iter().flatten().filter(|permit| permit.num_permits() > 0);
-        held.any(|permit| permit.semaphore().available_permits() == 0)
+        let Some(charge) = self.charge.as_ref().filter(|of| of.bytes() > 0) else { return false };
+        self.has_bypassed
+            || charge.account().budget().is_tight()
+            || self.permits.iter().flatten().any(|of| of.semaphore().available_permits() == 0)
     }
 }
 
@@ -154,7 +209,7 @@ mod tests {
 
     #[test]
     fn a_token_waits_for_its_own_share_and_leaves_room_for_others() {
-        let gateway = Budgets::default();
+        let gateway = Budgets::new(&Default::default());
         let (greedy, other) = (gateway.share().fetches, gateway.share().fetches);
         let mut held = greedy.reserve(SHARE_BYTES - 1).now_or_never().unwrap();
         assert!(!held.is_contended());
@@ -163,5 +218,14 @@ mod tests {
         assert!(other.reserve(SHARE_BYTES).now_or_never().is_some());
         held.shrink_to(5);
         assert!(waiting.now_or_never().is_some());
+    }
+
+    #[test]
+    fn a_small_request_passes_the_large_ones_that_wait() {
+        let requests = Budgets::new(&Default::default()).requests;
+        let _held = [(); 4].map(|()| requests.try_reserve(SHARE_BYTES).unwrap());
+        let mut waiting = Box::pin(requests.reserve(SHARE_BYTES));
+        assert!((&mut waiting).now_or_never().is_none());
+        assert!(requests.try_reserve(1 << 20).unwrap().is_contended());
     }
 }

@@ -25,6 +25,7 @@ use std::time::Duration;
 use backlog::Backlog;
 use frames::{Closed, FrameReader};
 use futures_util::FutureExt;
+use loggos_budget::EXHAUSTED;
 use loggos_client::AppendChain;
 use loggos_gateway_common::credentials::Validity;
 use loggos_gateway_common::metrics::METRICS;
@@ -133,8 +134,9 @@ async fn reserve_response(caller: &Caller, size: usize) -> Result<Reservation, C
     if size <= SMALL_RESPONSE_BYTES_MAX {
         return Ok(Reservation::default());
     }
-    let reserved = caller.account.budgets.fetches.reserve(size.min(SHARE_BYTES));
-    let reserved = timeout(RESPONSE_WAIT_MAX, reserved).await;
+    let (budget, size) = (&caller.account.budgets.fetches, size.min(SHARE_BYTES));
+    let _waiting = budget.try_charge(size).ok_or_else(|| Closed::because(EXHAUSTED))?;
+    let reserved = timeout(RESPONSE_WAIT_MAX, budget.reserve(size)).await;
     reserved.map_err(|_| Closed::because("too many large responses are waiting to be read"))
 }
 

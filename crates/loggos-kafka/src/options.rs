@@ -25,6 +25,8 @@ pub struct KafkaOptions {
     pub creates_topics: bool,
     /// The maximum number of concurrent client connections.
     pub connections_max: usize,
+    /// The memory that the clients share with those of the process's other ports.
+    pub memory: loggos_budget::Budget,
     /// The default limits for access tokens that do not set their own.
     pub quota: Quota,
     /// How the gateway compresses the records that it appends.

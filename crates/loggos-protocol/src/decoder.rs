@@ -172,6 +172,13 @@ impl<B: PayloadBuffer> FrameDecoder<B> {
         self.checked.as_ref().is_some_and(|checked| checked.header.payload_size > PAYLOAD_SIZE_MAX)
     }
 
+    /// The size of the payload that is being assembled, or 0.
+    #[doc(hidden)]
+    #[inline]
+    pub fn buffered_bytes(&self) -> usize {
+        self.payload.as_ref().and(self.checked).map_or(0, |checked| checked.header.payload_size)
+    }
+
     /// Whether a frame has been partly received, so that ending the stream would truncate it.
     pub fn is_inside_frame(&self) -> bool {
         !self.head_lent && !self.head.is_empty()

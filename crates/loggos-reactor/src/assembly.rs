@@ -9,6 +9,7 @@ use std::sync::{Arc, Mutex, OnceLock};
 use loggos_base::limits::{GROUPS_MAX, MIB};
 use loggos_base::memory::BUFFER_BYTES_MAX;
 use loggos_base::{BlockPool, ClusterId, Founding, GroupId, Instant, NodeId};
+use loggos_budget::Budget;
 use loggos_io::tier::TierPort;
 use loggos_log::Identity;
 use loggos_node::node::{Node, NodeOptions, TieringOptions};
@@ -31,6 +32,8 @@ use crate::{BackendOptions, RunError, files};
 
 /// The total size of the idle buffers that all groups keep for reuse.
 const POOL_IDLE_BYTES_MAX: usize = 32 * MIB;
+/// The clients that a group admits however little memory it has.
+const GROUP_CLIENTS_MIN: usize = 256;
 /// With more groups than this, an almost empty log has no spare segments.
 const GROUPS_WITH_SPARES_MAX: u16 = 4;
 
@@ -71,6 +74,8 @@ pub struct NodePlan {
     pub pin: Vec<usize>,
     /// The memory budget. `None` means all memory available to the process.
     pub memory_bytes: Option<u64>,
+    /// The part of it that the node's clients share with those of its gateways.
+    pub client_memory: Budget,
     pub preallocate_bytes: u64,
     /// The most bytes that the logs retain for members that are down.
     pub held_bytes: u64,
@@ -233,14 +238,13 @@ impl Assembly {
     /// Gives a running replica or forwarder its current share of each budget.
     pub(crate) fn apply_division(&self, lane: &mut Lane, division: Division) {
         let (parts, connections) = (division.parts(lane.group), self.connections_max(division));
-        let members = self.plan.identity.members.len();
         match &mut lane.service {
             Service::Replica(server) => {
                 let memory = MemoryBudget::new(self.plan.memory_bytes, parts);
                 server.node_mut().change_budgets(parts, |options| self.set_budgets(options, parts));
                 server.node_mut().set_tier_memory(memory.tier_cache_bytes, memory.tier_round_bytes);
                 self.limit_memory(server, memory);
-                server.limit_connections(ConnectionLimits::within(connections, members));
+                server.limit_connections(self.limits_within(connections, parts));
             }
             Service::Forwarder(forwarder) => {
                 let divisor = if lane.group == GroupId(0) { 1 } else { FORWARDERS_PER_PART };
@@ -262,8 +266,9 @@ impl Assembly {
         let tiering = TieringOptions { round_bytes: memory.tier_round_bytes, ..Default::default() };
         node.connect_tier(plan.host.tier_port(memory.tier_cache_bytes, waker), tiering);
         let pool = node.options().pool.clone();
-        let mut server =
-            Server::new(node, pool, now, plan.resources).with_access(plan.access.clone());
+        let mut server = Server::new(node, pool, now, plan.resources)
+            .with_access(plan.access.clone())
+            .with_client_memory(plan.client_memory.clone());
         let assembly = self.clone();
         server.when_founded(move |founding| {
             if assembly.founding.set(founding.clone()).is_ok() {
@@ -276,6 +281,14 @@ impl Assembly {
     }
 
     pub(crate) fn connection_limits(&self) -> ConnectionLimits {
-        ConnectionLimits::within(self.plan.group_connections_max, self.plan.identity.members.len())
+        self.limits_within(self.plan.group_connections_max, self.plan.identity.group_count)
+    }
+
+    /// The limits of a group that has files for `connections`, and one of `parts` of the memory.
+    fn limits_within(&self, connections: usize, parts: u16) -> ConnectionLimits {
+        let limits = ConnectionLimits::within(connections, self.plan.identity.members.len());
+        let affordable = self.plan.client_memory.connections_max() / usize::from(parts);
+        let clients_max = limits.clients_max.min(affordable.max(GROUP_CLIENTS_MIN));
+        ConnectionLimits { clients_max, ..limits }
     }
 }

@@ -7,6 +7,7 @@ use std::fs;
 use std::path::Path;
 
 use loggos_base::limits::MIB;
+use loggos_budget::Budget;
 
 /// The smallest memory budget. A lower value is probably a size whose unit was forgotten.
 pub const MEMORY_BYTES_MIN: u64 = 8 * MIB as u64;
@@ -59,6 +60,11 @@ impl MemoryBudget {
             key_bytes,
         }
     }
+}
+
+/// The clients' share of `bytes`, or else of the memory that the process may use.
+pub fn client_memory(bytes: Option<u64>) -> Budget {
+    Budget::of_process(bytes.unwrap_or_else(available_bytes))
 }
 
 /// The memory that the process may use: its cgroup's limit, or else the host's memory.

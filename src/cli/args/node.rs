@@ -268,8 +268,8 @@ pub(crate) struct ServeArgs {
     #[arg(long, value_name = "BYTES", default_value_t = HELD_BYTES_DEFAULT,
           value_parser = bytes_in(0..=u64::MAX))]
     pub held_bytes: u64,
-    /// The memory that caches, uploads to the tier and key spaces share, at least 8M [default: the
-    /// limit of the process's cgroup, or else the host's memory]
+    /// The memory that caches, clients, uploads to the tier and key spaces share, at least 8M
+    /// [default: the limit of the process's cgroup, or else the host's memory]
     #[arg(long, value_name = "BYTES", value_parser = bytes_in(MEMORY_BYTES_MIN..=u64::MAX))]
     pub memory_bytes: Option<u64>,
     /// Compact segments when the log exceeds 1.5 times the size of its retained records by this

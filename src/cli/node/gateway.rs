@@ -97,7 +97,7 @@ pub(crate) fn run(args: &GatewayArgs) -> Result<(), CliError> {
         https,
         ..GatewayOptions::default()
     };
-    let extra = extra_options(args.compression, &args.http_allow_origin, args.insecure);
+    let extra = extra_options(args.compression, &args.http_allow_origin, args.insecure, None);
     let kafka = KafkaPort::bind(&args.kafka, None)?;
     let gateways = start(listen(&addresses)?, kafka, &options, &extra)?;
     for signal in signals.forever() {
@@ -116,8 +116,10 @@ pub(crate) fn extra_options(
     compression: Compression,
     origins: &[AllowedOrigin],
     insecure: InsecureArgs,
+    memory_bytes: Option<u64>,
 ) -> ExtraOptions {
     let mut extra = ExtraOptions::default();
+    extra.memory = loggos_reactor::client_memory(memory_bytes);
     extra.is_insecure = insecure.is_set();
     extra.compression = compression;
     extra.allowed_origins = origins.to_vec();
@@ -226,6 +228,6 @@ fn start(
         Ok(gateway)
     };
     let http = listeners.into_iter().map(start).collect::<Result<_, CliError>>()?;
-    let kafka = kafka.map(|port| port.serve(options, extra.compression)).transpose()?;
+    let kafka = kafka.map(|port| port.serve(options, extra)).transpose()?;
     Ok(Gateways { http, kafka })
 }

@@ -2,8 +2,8 @@
 
 use std::net::TcpListener;
 
-use loggos_client::{Compression, NodeId};
-use loggos_gateway::{GatewayOptions, HttpsOptions};
+use loggos_client::NodeId;
+use loggos_gateway::{ExtraOptions, GatewayOptions, HttpsOptions};
 use loggos_kafka::{KafkaGateway, KafkaOptions, TlsOptions};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tracing::{info, warn};
@@ -62,8 +62,9 @@ impl KafkaPort {
     pub(crate) fn serve(
         self,
         others: &GatewayOptions,
-        compression: Compression,
+        extra: &ExtraOptions,
     ) -> Result<KafkaGateway, CliError> {
+        let connections_max = extra.memory.connections_max().min(self.connections_max as usize);
         let tls = |HttpsOptions { certificates, is_required, verifies_clients }| TlsOptions {
             certificates,
             is_required,
@@ -81,9 +82,10 @@ impl KafkaPort {
             advertised,
             partitions: self.args.kafka_partitions.unwrap_or(1),
             creates_topics: !self.args.kafka_no_auto_create,
-            connections_max: self.connections_max as usize,
+            connections_max,
+            memory: extra.memory.clone(),
             quota: others.quota,
-            compression,
+            compression: extra.compression,
             tls: others.https.clone().map(tls),
         };
         let gateway = KafkaGateway::start_with_listeners(first, self.more, options);
@@ -91,7 +93,7 @@ impl KafkaPort {
             CliError::failed(format!("cannot start the Kafka gateway: {error}"))
         })?;
         for (host, port) in addresses {
-            info!(%host, port, connections_max = self.connections_max, "serving Kafka");
+            info!(%host, port, connections_max, "serving Kafka");
         }
         Ok(gateway)
     }

@@ -187,6 +187,7 @@ pub(crate) fn run(
         options.gateway_compression,
         &options.allowed_origins,
         security.insecure,
+        options.memory_bytes,
     );
     let security =
         NodeSecurity::load(security, member, gateway::exposed_of_node(options, &listen)?)?;
@@ -250,6 +251,7 @@ pub(crate) fn run(
         },
         pin: options.pin.clone(),
         memory_bytes: options.memory_bytes,
+        client_memory: extra.memory,
         preallocate_bytes: options
             .preallocate_bytes
             .unwrap_or(preallocate_bytes_default(free_bytes, 1)),

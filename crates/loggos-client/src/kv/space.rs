@@ -43,6 +43,18 @@ pub struct KeySpace {
     client: Client,
     name: Arc<str>,
     level: ReadLevel,
+    results: Option<Arc<dyn ResultLimit>>,
+}
+
+/// Limits the memory in which a gateway collects the results of one request.
+#[doc(hidden)]
+pub trait ResultLimit: std::fmt::Debug + Send + Sync + std::panic::RefUnwindSafe {
+    /// Counts further keys of this size, or fails the read.
+    fn admit(&self, bytes: usize) -> Result<(), ClientError>;
+}
+
+fn size_of_keys(kvs: &[KeyValue]) -> usize {
+    kvs.iter().map(KeyValue::size).sum()
 }
 
 impl KeySpace {
@@ -53,7 +65,7 @@ impl KeySpace {
     pub async fn open(client: &Client, name: &str) -> Result<KeySpace, ClientError> {
         check_space_name(name).map_err(ClientError::Options)?;
         let client = client.of_group(GroupId::of_log_name(name, client.group_count().await?));
-        Ok(KeySpace { client, name: name.into(), level: ReadLevel::ReadIndex })
+        Ok(KeySpace { client, name: name.into(), level: ReadLevel::ReadIndex, results: None })
     }
 
     /// The names of the key spaces in the group of `client`, sorted. A token must be permitted to
@@ -63,7 +75,7 @@ impl KeySpace {
     /// [`ErrorCode::BadRequest`] from a node that is too old to list them.
     pub async fn list(client: &Client) -> Result<Vec<String>, KvError> {
         let (name, level) = (ALL_SPACES.into(), ReadLevel::ReadIndex);
-        let all = KeySpace { client: client.clone(), name, level };
+        let all = KeySpace { client: client.clone(), name, level, results: None };
         let replied = all.query(QueryRequest::list_spaces().query).await?;
         let found = unpack!(replied, Outcome::Range(found, None) => found)?.value;
         Ok(found.kvs.iter().map(|kv| String::from_utf8_lossy(&kv.key).into_owned()).collect())
@@ -73,6 +85,12 @@ impl KeySpace {
     /// what etcd calls serializable.
     pub fn with_level(&self, level: ReadLevel) -> KeySpace {
         KeySpace { level, ..self.clone() }
+    }
+
+    /// Returns a handle whose ranges count against `limit`, page by page.
+    #[doc(hidden)]
+    pub fn with_result_limit(self, limit: Arc<dyn ResultLimit>) -> KeySpace {
+        KeySpace { results: Some(limit), ..self }
     }
 
     /// The name of the key space.
@@ -142,16 +160,23 @@ impl KeySpace {
         if rest.revision == Revision::NONE {
             rest.revision = header.revision;
         }
-        while let Some(start) = next {
+        let (mut bytes, mut admitted) = (size_of_keys(&all.kvs), 0);
+        loop {
+            if let Some(limit) = self.results.as_ref().filter(|_| bytes > admitted) {
+                limit.admit(bytes - std::mem::replace(&mut admitted, bytes))?;
+            }
+            let Some(start) = next else { break };
             rest.keys.start = start;
             rest.count_only |= all.has_more && range.is_in_key_order();
             let found;
             (found, next) = self.page(rest.clone()).await?.value;
+            bytes += size_of_keys(&found.kvs);
             all.kvs.extend(found.kvs);
             all.count += found.count;
             all.has_more |= found.has_more;
             if range.limit > 0 {
                 rest.finish(&mut all);
+                bytes = size_of_keys(&all.kvs);
             }
         }
         range.finish(&mut all);

@@ -998,7 +998,14 @@ fn answer<'a, T>(
     on_incoming: &mut impl FnMut(Incoming<'_, T>, Delivery<'_>),
 ) -> Result<(), ConnectionError> {
     let id = response.id();
-    let expected = slab.expected(id).ok_or(ConnectionError::UnknownRequest(id))?;
+    let expected = slab.expected(id).ok_or(match response {
+        Response::Failed {
+            request: RequestId(0),
+            error: loggos_protocol::ErrorCode::Overloaded,
+            ..
+        } => ConnectionError::WrongAnswer("the node has reached the limit `client_memory`"),
+        _ => ConnectionError::UnknownRequest(id),
+    })?;
     let delivery = Delivery { buffer, is_as_stored: expected == Expected::StoredRead };
     if let Response::Records { block, .. } = &mut response
         && !delivery.is_as_stored

@@ -167,6 +167,12 @@ impl Follower {
         (self.fetch_from, self.fetched, self.stream) = (position, None, None);
     }
 
+    /// Drops the subscription and what the node has pushed ahead, but keeps the current batch.
+    #[doc(hidden)]
+    pub fn suspend(&mut self) {
+        self.stream = None;
+    }
+
     fn deadline(&self) -> Instant {
         Instant::now() + self.link.options.operation_timeout
     }

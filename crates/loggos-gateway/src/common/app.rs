@@ -18,8 +18,8 @@ use crate::common::connecting::{Clients, Connecting};
 use crate::common::error::ApiError;
 use crate::common::huge_responses::HugeResponses;
 use crate::common::limits::{
-    BODIES_BYTES_MAX, KAFKA_GROUPS_AGE_MAX, LOG_NAMES_MAX, OPERATION_TIME_MAX, REQUESTS_MAX,
-    STATUS_AGE_MAX, SUBSCRIBERS_MAX,
+    KAFKA_GROUPS_AGE_MAX, LOG_NAMES_MAX, OPERATION_TIME_MAX, REQUESTS_MAX, STATUS_AGE_MAX,
+    SUBSCRIBERS_MAX,
 };
 use crate::common::options::GatewayOptions;
 use crate::monitoring::history::History;
@@ -62,7 +62,6 @@ pub(crate) struct App {
     own_id: OnceCell<NodeId>,
     request_permits: Arc<Semaphore>,
     follower_permits: Arc<Semaphore>,
-    body_permits: Semaphore,
 }
 
 impl App {
@@ -97,7 +96,6 @@ impl App {
             own_id: OnceCell::new(),
             request_permits: Arc::new(Semaphore::new(factor * REQUESTS_MAX)),
             follower_permits: Arc::new(Semaphore::new(factor * SUBSCRIBERS_MAX)),
-            body_permits: Semaphore::new(BODIES_BYTES_MAX),
         }
     }
 
@@ -244,32 +242,5 @@ impl App {
             let limit = self.options.api.factor() * SUBSCRIBERS_MAX;
             ApiError::overloaded(format!("too many subscribers (at most {limit})"))
         })
-    }
-
-    /// Returns an empty memory reservation for a request body, which grows with each chunk.
-    pub(crate) fn admit_body(&self) -> BodyPermit<'_> {
-        BodyPermit { budget: &self.body_permits, bytes: 0 }
-    }
-}
-
-/// The memory reserved for one request body. Bytes are counted as they arrive, so a client cannot
-/// use up the budget just by declaring a large body.
-pub(crate) struct BodyPermit<'a> {
-    budget: &'a Semaphore,
-    bytes: usize,
-}
-
-impl BodyPermit<'_> {
-    pub(crate) fn grow(&mut self, bytes: usize) -> Result<(), ApiError> {
-        let more = self.budget.try_acquire_many(bytes as u32);
-        more.map_err(|_| ApiError::overloaded("too many bytes of appends are in flight"))?.forget();
-        self.bytes += bytes;
-        Ok(())
-    }
-}
-
-impl Drop for BodyPermit<'_> {
-    fn drop(&mut self) {
-        self.budget.add_permits(self.bytes);
     }
 }

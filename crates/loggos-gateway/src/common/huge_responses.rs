@@ -1,14 +1,17 @@
-//! Limits how many responses hold a huge record at a time.
+//! Admits the responses that hold records: within the memory budget, and only a few huge ones.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
+use loggos_budget::Charge;
 use loggos_client::RecordBatch;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
 
 use crate::common::error::ApiError;
+use crate::common::expansion::ITEM_BYTES;
 use crate::common::limits::{HUGE_RESPONSES_MAX, OPERATION_TIME_MAX, READ_BYTES_MAX};
+use crate::common::memory::{RequestMemory, keep_with};
 
 pub(crate) fn is_huge(bytes: usize) -> bool {
     bytes > 2 * READ_BYTES_MAX as usize
@@ -23,17 +26,18 @@ impl HugeResponses {
     }
 
     pub(crate) fn try_acquire(&self) -> Option<Admission> {
-        Some(Admission(Some(Arc::new(self.0.clone().try_acquire_owned().ok()?))))
+        Some(Admission(Some(Arc::new(self.0.clone().try_acquire_owned().ok()?)), None))
     }
 
     pub(crate) async fn acquire(self) -> Admission {
-        Admission(self.0.acquire_owned().await.ok().map(Arc::new))
+        Admission(self.0.acquire_owned().await.ok().map(Arc::new), None)
     }
 
     /// Calls `read`. If that returns a huge record while no permit is free, the record is dropped,
     /// and read again once there is one.
     pub(crate) async fn admit<T, F>(
         &self,
+        memory: &RequestMemory,
         read: impl Fn() -> F,
     ) -> Result<(T, RecordBatch, Admission), ApiError>
     where
@@ -42,11 +46,16 @@ impl HugeResponses {
         let mut admission = None;
         loop {
             let (context, batch) = read().await?;
-            if !is_huge(batch.block_bytes()) {
-                return Ok((context, batch, Admission::default()));
-            }
-            if let Some(admission) = admission.or_else(|| self.try_acquire()) {
-                return Ok((context, batch, admission));
+            let bytes = batch.block_bytes();
+            let admitted = if is_huge(bytes) {
+                admission.or_else(|| self.try_acquire())
+            } else {
+                Some(Admission::default())
+            };
+            if let Some(Admission(permit, _)) = admitted {
+                // The second copy is the rendered text.
+                let charge = memory.charge(2 * bytes + ITEM_BYTES * batch.count())?;
+                return Ok((context, batch, Admission(permit, Some(Arc::new(charge)))));
             }
             drop(batch);
             let waited = timeout(OPERATION_TIME_MAX, self.clone().acquire()).await;
@@ -57,27 +66,16 @@ impl HugeResponses {
     }
 }
 
-/// The permit of a response. One with ordinary records needs none.
-#[derive(Default)]
-pub(crate) struct Admission(Option<Arc<OwnedSemaphorePermit>>);
+/// The permit of a response with a huge record, and the memory of any response's records.
+#[derive(Clone, Default)]
+pub(crate) struct Admission(
+    Option<Arc<OwnedSemaphorePermit>>,
+    #[expect(dead_code, reason = "it is only held")] Option<Arc<Charge>>,
+);
 
 impl Admission {
-    /// Keeps the permit until these bytes have been sent.
+    /// Keeps the admission until these bytes have been sent.
     pub(crate) fn hold(&self, bytes: Bytes) -> Bytes {
-        match self.0.clone() {
-            Some(permit) => Bytes::from_owner(Held { bytes, _permit: permit }),
-            None => bytes,
-        }
-    }
-}
-
-struct Held {
-    bytes: Bytes,
-    _permit: Arc<OwnedSemaphorePermit>,
-}
-
-impl AsRef<[u8]> for Held {
-    fn as_ref(&self) -> &[u8] {
-        &self.bytes
+        keep_with(self.clone(), bytes)
     }
 }

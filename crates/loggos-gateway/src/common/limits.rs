@@ -36,9 +36,11 @@ pub(crate) const ACCOUNTS_MAX: usize = 128;
 pub(crate) const NEW_SECRETS_MAX: usize = 8;
 /// The maximum number of concurrent requests on one HTTP/2 connection.
 pub(crate) const H2_STREAMS_MAX: u32 = 128;
-/// The flow-control window of an HTTP/2 connection. It is four times a stream's window, so that one
-/// stalled session does not block the others.
-pub(crate) const H2_WINDOW_BYTES: u32 = 4 << 20;
+/// The largest flow-control window of an HTTP/2 connection. It is four times a stream's window, so
+/// that one stalled session does not block the others.
+pub(crate) const H2_WINDOW_BYTES_MAX: usize = 4 << 20;
+/// The window with which HTTP/2 begins.
+pub(crate) const H2_WINDOW_BYTES_MIN: usize = 65_535;
 
 /// The maximum total size of a request's headers.
 pub(crate) const HEADER_BYTES_MAX: usize = 16 * 1024;
@@ -52,8 +54,8 @@ pub(crate) const ETCD_BYTES_MAX: usize = 2 * 1024 * 1024 + 64 * 1024;
 pub(crate) const JSON_BYTES_MAX: usize = 64 * 1024;
 /// How many excess bytes of an oversized body are read and discarded before responding.
 pub(crate) const DISCARDED_BYTES_MAX: usize = 16 * 1024 * 1024;
-/// The memory budget for all buffered append bodies. Requests beyond it get status 429.
-pub(crate) const BODIES_BYTES_MAX: usize = 64 * 1024 * 1024;
+/// The memory that a gateway assumes if another program embeds it. Clients may hold a quarter.
+pub(crate) const EMBEDDED_MEMORY_BYTES: u64 = 4 << 30;
 /// The memory budget for records queued in all S2 sequencers. At the limit, appends wait.
 pub(crate) const QUEUED_BYTES_MAX: usize = 64 * 1024 * 1024;
 

@@ -55,6 +55,9 @@ pub struct ExtraOptions {
     /// Allows a listener beyond loopback that does not require both HTTPS and tokens. So does
     /// `LOGGOS_INSECURE=1` in the environment.
     pub is_insecure: bool,
+    /// The memory that the clients share with those of the process's other ports.
+    #[doc(hidden)]
+    pub memory: loggos_budget::Budget,
 }
 
 /// The TLS settings for a gateway's clients. HTTPS and plain HTTP share one port.

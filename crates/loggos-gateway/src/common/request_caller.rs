@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use axum::extract::FromRequestParts;
 use axum::http::request::Parts;
-use axum::http::{HeaderMap, header};
+use axum::http::{Extensions, HeaderMap, header};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use loggos_client::{Action, Client, LogId, LogStatus, ReadLevel, Secret, Token};
@@ -16,6 +16,7 @@ use crate::common::accounts::{Account, Admission, Usage};
 use crate::common::app::App;
 use crate::common::connecting::Clients;
 use crate::common::error::{ApiCode, ApiError};
+use crate::common::memory::RequestMemory;
 use crate::serving::https::certificate_secret;
 
 /// How long a local read waits for a quorum to confirm that its log does not exist.
@@ -25,6 +26,7 @@ const CONFIRM_TIME_MAX: std::time::Duration = std::time::Duration::from_secs(1);
 #[derive(Clone, Debug)]
 pub(crate) struct Caller {
     pub(crate) app: Arc<App>,
+    pub(crate) memory: RequestMemory,
     /// `None` means full access: the caller has the gateway's own token, or is anonymous.
     account: Option<Arc<Account>>,
     /// Whether token checks must see every revocation, because the nodes never get this token.
@@ -56,16 +58,19 @@ impl Caller {
         } else if secret.is_none() && head.headers.contains_key(header::AUTHORIZATION) {
             return Err(ApiError::unauthenticated("expected `Authorization: Bearer …`"));
         }
-        Caller::of_secret(app, secret.or_else(|| certificate_secret(head)), is_s2).await
+        let secret = secret.or_else(|| certificate_secret(head));
+        Caller::of_secret(app, &head.extensions, secret, is_s2).await
     }
 
     /// Like `authenticate`, for a secret that has already been extracted.
     pub(crate) async fn of_secret(
         app: &Arc<App>,
+        request: &Extensions,
         secret: Option<Secret>,
         is_linearizable: bool,
     ) -> Result<Caller, ApiError> {
-        let mut caller = Caller { app: app.clone(), account: None, is_linearizable };
+        let memory = RequestMemory::of(request);
+        let mut caller = Caller { app: app.clone(), memory, account: None, is_linearizable };
         let own = app.options.client.token.as_ref();
         if own.is_none() && secret.as_ref().is_none_or(|of| of.certificate_subject().is_some()) {
             return Ok(caller);

@@ -32,6 +32,7 @@ use crate::common::error::ApiError;
 use crate::common::limits::{
     ETCD_BYTES_MAX, JSON_BYTES_MAX, LEADER_WAIT_MAX, STREAM_LEADER_WAIT_MAX,
 };
+use crate::common::memory::RequestMemory;
 use crate::common::request::{check_origin, read_body};
 use crate::common::request_caller::{Caller, secret_of};
 use crate::serving::activity::MayStall;
@@ -91,7 +92,8 @@ impl Call {
             return Err(EtcdError::invalid("etcdserver: user name is empty"));
         }
         let is_certificate = secret.as_ref().and_then(Secret::certificate_subject).is_some();
-        let caller = match Caller::of_secret(&self.app, secret, false).await {
+        let caller = match Caller::of_secret(&self.app, &self.head.extensions, secret, false).await
+        {
             // After "invalid auth token", etcd's clients would retry until their deadline.
             Err(error) if is_certificate && error.status.is_client_error() => {
                 return Err(Status::permission_denied(error.message).into());
@@ -115,19 +117,29 @@ impl Call {
         }
         let (port, cluster_id) = (self.port.clone(), self.app.cluster_id().await?);
         let member = port.members.own_id().await;
-        Ok((Context { port, caller, space, authority, cluster_id, member }, place))
+        Ok((
+            Context { port, caller, space, authority, cluster_id, member, format: self.format },
+            place,
+        ))
+    }
+
+    fn memory(&self) -> RequestMemory {
+        RequestMemory::of(&self.head.extensions)
     }
 
     /// The bytes of the only message of a request.
     async fn read_one(&mut self, bytes_max: usize) -> Result<Bytes, EtcdError> {
-        let (mut permit, body) = (self.app.admit_body(), std::mem::take(&mut self.body));
+        let (memory, body) = (self.memory(), std::mem::take(&mut self.body));
         let body =
-            read_body(&self.head.headers, body, bytes_max, |bytes| permit.grow(bytes)).await?;
+            read_body(&self.head.headers, body, bytes_max, |bytes| memory.hold_body(bytes)).await?;
         if self.format == Format::Json {
             return Ok(body);
         }
-        let mut messages = self.unframe(body.into(), bytes_max);
-        messages.message().await?.ok_or_else(|| EtcdError::invalid("the request has no message"))
+        let packed_bytes = body.len();
+        let message = self.unframe(body.into(), bytes_max).message().await?;
+        let message = message.ok_or_else(|| EtcdError::invalid("the request has no message"))?;
+        memory.hold_body(message.len().saturating_sub(packed_bytes))?;
+        Ok(message)
     }
 
     /// The limit also applies after decompression.
@@ -144,7 +156,9 @@ impl Call {
         let bytes_max = if class == Class::LongLived { JSON_BYTES_MAX } else { ETCD_BYTES_MAX };
         let space = context.space.clone();
         match method(context, format.decode(self.read_one(bytes_max).await?)?).await {
-            Ok(response) => Ok(format.respond_once(format.encode(&response), place)),
+            Ok(response) => {
+                Ok(format.respond_once(format.encode(&response), place, &self.memory()))
+            }
             Err(error) => Err(Box::pin(alarms::refine(error, &space)).await.into()),
         }
     }
@@ -179,7 +193,7 @@ impl Call {
         let response =
             method(app.clone(), format.decode(self.read_one(OPEN_BYTES_MAX).await?)?).await?;
         let place = app.admit_request(None).map_err(EtcdError::from)?;
-        Ok(format.respond_once(format.encode(&response), place))
+        Ok(format.respond_once(format.encode(&response), place, &self.memory()))
     }
 
     /// Serves a method that needs no token, with one request and a stream of responses.
@@ -239,6 +253,7 @@ impl Call {
 
     /// Sends a stream of responses until it ends or is interrupted.
     fn respond(self, responses: Messages<Vec<u8>>, place: Admission) -> Response {
+        let memory = self.memory();
         let (mut stop, metadata, leader) = (self.app.stop.clone(), self.metadata, self.leader);
         let interruption = Box::pin(async move {
             let lost = OptionFuture::from(leader.map(|of| of.lost_for(STREAM_LEADER_WAIT_MAX)));
@@ -249,12 +264,15 @@ impl Call {
                 status = metadata.expired() => status,
             }
         });
-        let next = stream::try_unfold((responses, interruption), async |mut state| {
+        let next = stream::try_unfold((responses, interruption, memory), async |mut state| {
             let response = tokio::select! {
                 biased;
                 status = &mut state.1 => return Err(status.into()),
                 response = state.0.try_next() => response.map_err(EtcdError::of_stream)?,
             };
+            // The server charges the message when it sends it.
+            let room = state.2.charge(response.as_ref().map_or(0, Vec::len)).map(drop);
+            room.map_err(|error| EtcdError::from(error).of_stream())?;
             Ok(response.map(|response| (response, state)))
         });
         let mut response = self.format.respond_stream(next.boxed(), place);

@@ -117,7 +117,7 @@ pub(super) async fn authenticate(
     let invalid =
         || EtcdError::invalid("etcdserver: authentication failed, invalid user ID or password");
     let secret = Secret::new(&request.password).ok_or_else(invalid)?;
-    match Caller::of_secret(&app, Some(secret), false).await {
+    match Caller::of_secret(&app, &Default::default(), Some(secret), false).await {
         Ok(_) => {
             Ok(AuthenticateResponse { header: Some(Default::default()), token: request.password })
         }

@@ -3,16 +3,18 @@
 use std::sync::Arc;
 
 use axum::http::uri::Authority;
-use loggos_client::ReadLevel;
-use loggos_client::kv::{self, KeySpace, KvError, Replied, SpaceStatus};
+use loggos_client::kv::{self, KeySpace, KvError, Replied, ResultLimit, SpaceStatus};
+use loggos_client::{ClientError, ErrorCode, ReadLevel};
 use tokio::sync::Semaphore;
 
 use super::feed::Feeds;
+use super::format::Format;
 use super::leader::Leaders;
 use super::members::Members;
 use super::messages::Header;
 use crate::common::app::App;
 use crate::common::limits::{LEADER_WAIT_MAX, RENEWAL_STREAMS_MAX, WATCHES_MAX};
+use crate::common::memory::RequestMemory;
 use crate::common::request_caller::Caller;
 
 #[derive(Debug)]
@@ -53,9 +55,30 @@ pub(super) struct Context {
     pub cluster_id: u64,
     /// The node that the gateway is embedded in.
     pub member: Option<u16>,
+    pub format: Format,
+}
+
+/// Charges the keys that a request reads, with the copies that its response will take.
+#[derive(Debug)]
+struct Results {
+    memory: RequestMemory,
+    copies: usize,
+}
+
+impl ResultLimit for Results {
+    fn admit(&self, bytes: usize) -> Result<(), ClientError> {
+        let (held, code) = (self.memory.hold(self.copies * bytes), ErrorCode::Overloaded);
+        held.map_err(|error| ClientError::Server { code, text: error.message })
+    }
 }
 
 impl Context {
+    /// The key space, for a request whose results may take several replies of the node.
+    pub(super) fn limited_space(&self) -> KeySpace {
+        let (memory, copies) = (self.caller.memory.clone(), self.format.result_copies());
+        self.space.clone().with_result_limit(Arc::new(Results { memory, copies }))
+    }
+
     /// Builds a response header. A standalone gateway reports the leader's member id as its own.
     pub(super) fn header(&self, of: kv::Header) -> Option<Header> {
         Some(Header {

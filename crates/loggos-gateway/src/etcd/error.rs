@@ -83,6 +83,9 @@ impl From<ApiError> for EtcdError {
                 (Code::PermissionDenied, "etcdserver: permission denied")
             }
             StatusCode::FORBIDDEN => (Code::PermissionDenied, &*error.message),
+            StatusCode::TOO_MANY_REQUESTS if error.message.contains("`client_memory`") => {
+                (Code::ResourceExhausted, &*error.message)
+            }
             StatusCode::TOO_MANY_REQUESTS => {
                 (Code::ResourceExhausted, "etcdserver: too many requests")
             }

@@ -1,18 +1,33 @@
 //! The two encodings of a call: gRPC, and the JSON of etcd's gateway.
 
+use std::any::TypeId;
+
 use axum::body::Body;
 use axum::http::{HeaderValue, header};
 use axum::response::{IntoResponse, Response};
 use bytes::{Buf, BufMut, Bytes};
 use futures_util::{StreamExt, TryStreamExt, stream};
+use loggos_client::kv::Rejection;
+use loggos_protocol::kv::TXN_OPS_MAX;
 use serde_json::{Value, json};
 use tonic::Status;
 use tonic::codec::{BufferSettings, DecodeBuf, Decoder, EncodeBody, EncodeBuf, Encoder};
 
 use super::error::{EtcdError, http_status};
 use super::message::{Message, Messages};
+use super::messages::TxnRequest;
 use crate::common::accounts::Admission;
 use crate::common::body::Permit;
+use crate::common::expansion::{FLAT, Shape, count_json};
+use crate::common::memory::RequestMemory;
+
+/// Only a transaction has lists of messages: its compares, and the operations of both branches.
+static TRANSACTION: Shape = Shape(&[(1, &FLAT), (2, &OPERATION), (3, &OPERATION)]);
+static OPERATION: Shape = Shape(&[(4, &TRANSACTION)]);
+/// A nested transaction counts twice.
+const TRANSACTION_ITEMS_MAX: usize = 2 * TXN_OPS_MAX;
+/// The values in a request of JSON. That is enough for every field of the longest transaction.
+const JSON_VALUES_MAX: usize = 20 * TXN_OPS_MAX;
 
 /// How the messages of a call are encoded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -58,6 +73,10 @@ impl Decoder for Framed {
     }
 }
 
+fn malformed() -> EtcdError {
+    EtcdError::invalid("the request is not a message of this method")
+}
+
 fn error_json(status: &Status) -> Value {
     json!({"error": status.message(), "code": status.code() as i32, "message": status.message()})
 }
@@ -72,7 +91,29 @@ impl Format {
         }
     }
 
+    /// How many times the keys of a response are in memory while it is encoded.
+    pub(super) fn result_copies(self) -> usize {
+        if self == Format::Grpc { 2 } else { 5 }
+    }
+
+    /// Rejects a request with too many items before any is allocated.
+    fn check_count<M: Message>(self, bytes: &[u8]) -> Result<(), EtcdError> {
+        let is_too_long = match self {
+            Format::Json => {
+                let starts_value = |byte| matches!(byte, b'{' | b'[' | b',');
+                count_json(bytes, starts_value, JSON_VALUES_MAX) > JSON_VALUES_MAX
+            }
+            Format::Grpc if TypeId::of::<M>() == TypeId::of::<TxnRequest>() => {
+                let count = TRANSACTION.count(bytes, TRANSACTION_ITEMS_MAX);
+                count.ok_or_else(malformed)? > TRANSACTION_ITEMS_MAX
+            }
+            Format::Grpc => false,
+        };
+        if is_too_long { Err(Rejection::TooManyOps.into()) } else { Ok(()) }
+    }
+
     pub(super) fn decode<M: Message>(self, bytes: Bytes) -> Result<M, EtcdError> {
+        self.check_count::<M>(&bytes)?;
         let decoded = match self {
             Format::Grpc => M::decode(bytes).ok(),
             Format::Json if bytes.trim_ascii().is_empty() => Some(M::default()),
@@ -80,7 +121,7 @@ impl Format {
                 serde_json::from_slice(&bytes).ok().and_then(|of| M::from_json(&of, &[]))
             }
         };
-        decoded.ok_or_else(|| EtcdError::invalid("the request is not a message of this method"))
+        decoded.ok_or_else(malformed)
     }
 
     pub(super) fn encode(self, message: &impl Message) -> Vec<u8> {
@@ -98,11 +139,22 @@ impl Format {
         response
     }
 
-    pub(super) fn respond_once(self, message: Vec<u8>, place: Admission) -> Response {
-        match self {
-            Format::Grpc => self.respond_stream(stream::iter([Ok(message)]).boxed(), place),
-            Format::Json => self.respond(message.into(), place),
+    pub(super) fn respond_once(
+        self,
+        message: Vec<u8>,
+        place: Admission,
+        memory: &RequestMemory,
+    ) -> Response {
+        if self == Format::Json {
+            return self.respond(message.into(), place);
         }
+        // The server charges the message only once the client has room for it.
+        let unsent = memory.account().charge(message.len());
+        let messages = stream::once(async move {
+            drop(unsent);
+            Ok(message)
+        });
+        self.respond_stream(messages.boxed(), place)
     }
 
     pub(super) fn respond_stream(self, messages: Messages<Vec<u8>>, place: Admission) -> Response {

@@ -67,11 +67,15 @@ pub(super) async fn compact(
 }
 
 fn reading(at: &Context, is_serializable: bool) -> KeySpace {
-    at.space.with_level(if is_serializable { ReadLevel::Local } else { ReadLevel::ReadIndex })
+    at.limited_space().with_level(if is_serializable {
+        ReadLevel::Local
+    } else {
+        ReadLevel::ReadIndex
+    })
 }
 
 async fn single(at: &Context, op: Op) -> Result<ResponseOp, KvError> {
-    let Replied { header, value } = at.space.txn(Txn::of(op)).await?;
+    let Replied { header, value } = at.limited_space().txn(Txn::of(op)).await?;
     Ok(txn_response(value, at.header(header)).responses.pop().unwrap_or_default())
 }
 

@@ -64,7 +64,8 @@ pub(super) async fn time_to_live(
     at: Context,
     LeaseTimeToLiveRequest { id, keys }: LeaseTimeToLiveRequest,
 ) -> Result<LeaseTimeToLiveResponse, EtcdError> {
-    let (header, lease) = unless_ended(&at, at.space.lease(LeaseId(id as u64), keys).await).await?;
+    let (header, lease) =
+        unless_ended(&at, at.limited_space().lease(LeaseId(id as u64), keys).await).await?;
     let mut response = LeaseTimeToLiveResponse { header, id, ttl: -1, ..Default::default() };
     if let Some(lease) = lease {
         // Round down to whole seconds, as etcd does.

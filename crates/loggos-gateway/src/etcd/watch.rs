@@ -16,8 +16,10 @@ use std::time::Duration;
 
 use futures_util::stream::{self, BoxStream};
 use futures_util::{StreamExt, TryStreamExt};
+use loggos_budget::{Charge, EXHAUSTED};
 use loggos_client::kv::{self, KvError, Rejection, Replied, Revision, SpaceStatus, Watch};
-use loggos_protocol::kv::KEY_BYTES_MAX;
+use loggos_protocol::kv::{KEY_BYTES_MAX, REPLY_BYTES_MAX};
+use prost::Message;
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at};
 
 use super::context::Context;
@@ -38,6 +40,9 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 const NO_WATCH: WatchId = -1;
 /// Requests that arrive together share one query for the current revision, up to this many.
 const REQUESTS_PER_QUERY_MAX: usize = 128;
+/// The memory of a watch besides its keys, which the stream, the inbox and the index each hold.
+const WATCH_BYTES: usize = 512;
+const KEY_COPIES: usize = 3;
 
 type Requests = Vec<Result<WatchRequest, EtcdError>>;
 
@@ -61,6 +66,8 @@ struct Watches {
     progress_wanted: (usize, Revision),
     progress_ticks: Interval,
     is_tick_due: bool,
+    /// The memory of `queued` and of the pages being read, while the client has yet to ask for more.
+    unread: Charge,
 }
 
 pub(super) fn watch(at: Context, requests: Messages<WatchRequest>) -> Messages<WatchResponse> {
@@ -78,6 +85,7 @@ impl Watches {
         progress_ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         Ok(Watches {
             feed: at.port.feeds.subscribe(token, &at.space, through),
+            unread: at.caller.memory.account().charge(0),
             at,
             requests: Some(requests.ready_chunks(REQUESTS_PER_QUERY_MAX).boxed()),
             watchers: HashMap::new(),
@@ -95,6 +103,7 @@ impl Watches {
 
     /// The next response; `None` when there can be no further one.
     async fn next(&mut self) -> Result<Option<WatchResponse>, EtcdError> {
+        self.unread.resize(0);
         loop {
             while self.queued.is_empty()
                 && let Some((id, delivery)) = self.deliveries.next()
@@ -105,7 +114,10 @@ impl Watches {
                 self.report_progress();
             }
             if !self.queued.is_empty() || (self.requests.is_none() && self.watchers.is_empty()) {
-                return Ok(self.queued.pop_front());
+                let next = self.queued.pop_front();
+                let queued_bytes: usize = self.queued.iter().map(Message::encoded_len).sum();
+                self.unread.resize(queued_bytes + REPLY_BYTES_MAX * self.behind.page_count());
+                return Ok(next);
             }
             self.wait().await?;
             let Replied { header, value } = self.feed.take(self.progress_wanted.0 > 0)?;
@@ -174,6 +186,8 @@ impl Watches {
         let places = (0..=(keys.start.len() + keys.end.len()) / WATCH_KEY_BYTES)
             .map(|_| Admission::take(&self.at.port.watches, Some(&self.holder)));
         let _places = places.collect::<Option<_>>().ok_or("etcdserver: too many requests")?;
+        let bytes = WATCH_BYTES + KEY_COPIES * (keys.start.len() + keys.end.len());
+        let _memory = self.at.caller.memory.charge(bytes).or(Err(EXHAUSTED))?;
         let id = self.assign_id(request.watch_id)?;
         let from = match revision_of(request.start_revision) {
             Revision::NONE => now.header.revision.next(),
@@ -189,6 +203,7 @@ impl Watches {
             takes_progress: request.progress_notify,
             is_idle: true,
             _places,
+            _memory,
         };
         self.watchers.insert(id, watcher);
         METRICS.watches.inc();

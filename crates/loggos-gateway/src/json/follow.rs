@@ -4,7 +4,8 @@
 //! Each event's id is the position of its record, so that a browser that reconnects resumes after
 //! the last one it has seen. Guarantee: a client that reads slowly holds one batch pushed by the
 //! node and a few chunks of text, and its connection is closed if it stops reading for too long.
-//! Only a few subscribers at a time render a huge record. The others read it again in their turn.
+//! Only a few subscribers at a time render a huge record. The others read it again in their turn,
+//! as does a subscriber for whose records there is no memory.
 
 use std::pin::pin;
 use std::task::{Context, Poll, Waker};
@@ -19,13 +20,14 @@ use loggos_client::{
 };
 use serde::Deserialize;
 use tokio::sync::{mpsc, watch};
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use crate::common::app::stopped;
 use crate::common::body::{EVENT_STREAM, session_response};
 use crate::common::error::{ApiCode, ApiError};
 use crate::common::huge_responses::{Admission, HugeResponses, is_huge};
-use crate::common::limits::{CHUNK_BYTES, HEARTBEAT_INTERVAL};
+use crate::common::limits::{CHUNK_BYTES, HEARTBEAT_INTERVAL, READ_BYTES_MAX};
+use crate::common::memory::RequestMemory;
 use crate::common::request::{InPath, InQuery};
 use crate::common::request_caller::Caller;
 use crate::common::subscription::{Start, Subscription, error_event, locate};
@@ -34,6 +36,9 @@ use crate::json::records::{Encoding, write_json};
 
 /// The pause before resuming a subscription after the client library's own retries have failed.
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
+/// A subscription is suspended once its client has taken nothing for this long, so that no further
+/// records are pushed to the gateway.
+const SUSPEND_AFTER: Duration = Duration::from_millis(100);
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -147,6 +152,7 @@ pub(crate) async fn follow(
         stop: caller.app.stop.clone(),
         huge_events: caller.app.huge_events.clone(),
         admission: None,
+        memory: caller.memory.clone(),
     };
     tokio::spawn(feed.run(scan));
     Ok((start.timeline, response).into_response())
@@ -164,6 +170,7 @@ struct Feed {
     huge_events: HugeResponses,
     /// The permit for the huge record that comes next.
     admission: Option<Admission>,
+    memory: RequestMemory,
 }
 
 impl Feed {
@@ -198,6 +205,22 @@ impl Feed {
                 }
             }
             let admission = self.admission.take().unwrap_or_default();
+            if let Ok(record) = &next
+                && self.pieces.capacity() == 0
+            {
+                // The batch stays in memory while the client is behind, or else is read again.
+                let bytes = record.as_record().size().max(READ_BYTES_MAX as usize);
+                let Ok(_batch) = self.memory.charge(bytes) else {
+                    follower.rewind(record.position);
+                    drop((next, admission));
+                    let Ok(_) = self.pieces.reserve().await else { return };
+                    continue;
+                };
+                if timeout(SUSPEND_AFTER, self.pieces.reserve()).await.is_err() {
+                    follower.suspend();
+                    let Ok(_) = self.pieces.reserve().await else { return };
+                }
+            }
             // Reserve space before rendering, so that a slow client holds one chunk instead of two.
             let Ok(room) = self.pieces.reserve().await else { return };
             match next {
@@ -205,18 +228,18 @@ impl Feed {
                     if let Err(error) = self.check_timeline() {
                         return room.send(error_event(&error).into());
                     }
-                    let mut piece = Vec::new();
-                    self.render(&record, follower.scan_check(), &mut piece);
-                    while piece.len() < CHUNK_BYTES
-                        && let Some(record) = at_once(&mut follower)
-                    {
-                        if is_huge(record.as_record().size()) {
-                            ready = Some(record);
-                            break;
-                        }
-                        self.render(&record, follower.scan_check(), &mut piece);
+                    let first = record.position;
+                    let piece = self.render_piece(record, &mut follower, &mut ready);
+                    let bytes = piece.len();
+                    if let Ok(piece) = self.memory.charge_piece(piece) {
+                        room.send(admission.hold(piece));
+                        continue;
                     }
-                    room.send(admission.hold(piece.into()));
+                    follower.rewind(first);
+                    drop((room, admission, ready.take()));
+                    if self.wait_for(self.memory.clone().wait_for_room(bytes)).await.is_none() {
+                        return;
+                    }
                 }
                 Err(error) if is_final(&error) => {
                     return room.send(error_event(&error.into()).into());
@@ -262,6 +285,28 @@ impl Feed {
     /// record binds it to a cluster, and a recovery may have happened by then.
     fn check_timeline(&self) -> Result<Timeline, ApiError> {
         Timeline::of_log(&self.log)?.check(Some(self.start.timeline))
+    }
+
+    /// Renders `first` and the records that are available behind it. A huge one goes to `ready`.
+    fn render_piece(
+        &self,
+        first: Record,
+        follower: &mut Follower,
+        ready: &mut Option<Record>,
+    ) -> Bytes {
+        let mut piece = Vec::new();
+        self.render(&first, follower.scan_check(), &mut piece);
+        let bytes_max = self.memory.account().budget().ration(CHUNK_BYTES);
+        while piece.len() < bytes_max
+            && let Some(record) = at_once(follower)
+        {
+            if is_huge(record.as_record().size()) {
+                *ready = Some(record);
+                break;
+            }
+            self.render(&record, follower.scan_check(), &mut piece);
+        }
+        piece.into()
     }
 
     fn render(&self, record: &Record, scan: ScanCheck, piece: &mut Vec<u8>) {

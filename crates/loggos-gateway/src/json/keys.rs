@@ -26,6 +26,7 @@ use crate::common::app::stopped;
 use crate::common::body::{EVENT_STREAM, JsonReply, SortedJson, session_response};
 use crate::common::error::{ApiCode, ApiError};
 use crate::common::limits::{APPEND_JSON_BYTES_MAX, HEARTBEAT_INTERVAL};
+use crate::common::memory::RequestMemory;
 use crate::common::request::{InQuery, Level, parse_json, read_body};
 use crate::common::request_caller::Caller;
 use crate::common::subscription::{Start, Subscription, error_event, locate};
@@ -195,10 +196,8 @@ impl ChangeBody {
         headers: &HeaderMap,
         body: Body,
     ) -> Result<ChangeBody, ApiError> {
-        let mut permit = caller.app.admit_body();
-        parse_json(
-            &read_body(headers, body, APPEND_JSON_BYTES_MAX, |bytes| permit.grow(bytes)).await?,
-        )
+        let hold = |bytes| caller.memory.hold_body(bytes);
+        parse_json(&read_body(headers, body, APPEND_JSON_BYTES_MAX, hold).await?)
     }
 
     fn deletion(&self) -> Result<Txn, ApiError> {
@@ -567,7 +566,7 @@ pub(crate) async fn watch(
     let mut stop = caller.app.stop.clone();
     tokio::spawn(async move {
         tokio::select! {
-            _ = feed(space.watch(keys, Revision(start.next)), start, &pieces) => {}
+            _ = feed(space.watch(keys, Revision(start.next)), start, &pieces, &caller.memory) => {}
             () = pieces.closed() => {}
             () = stopped(&mut stop) => {}
         }
@@ -580,6 +579,7 @@ async fn feed(
     mut watch: Watch,
     start: Start,
     pieces: &mpsc::Sender<Bytes>,
+    memory: &RequestMemory,
 ) -> Result<(), mpsc::error::SendError<Bytes>> {
     // Send an id, so that a client that reconnects before its first event resumes from here.
     let opening = format!(": watching\nid: {}\n\n", start.next.saturating_sub(1));
@@ -602,7 +602,10 @@ async fn feed(
             }
             Err(error) => return pieces.send(error_event(&error.into()).into()).await,
         };
-        pieces.send(text.into()).await?;
+        match memory.charge_piece(text.into()) {
+            Ok(piece) => pieces.send(piece).await?,
+            Err(error) => return pieces.send(error_event(&error).into()).await,
+        }
         sent_at = Instant::now();
     }
 }

@@ -24,9 +24,10 @@ use tokio::time::Instant;
 use crate::common::app::{App, stopped};
 use crate::common::body::{Chunks, JsonReply, SortedJson};
 use crate::common::error::{ApiCode, ApiError};
+use crate::common::expansion::hold_json_items;
 use crate::common::huge_responses::Admission;
 use crate::common::limits::{
-    APPEND_JSON_BYTES_MAX, CHUNK_BYTES, READ_BYTES_MAX, READ_RECORDS_DEFAULT, READ_WAIT_MAX,
+    APPEND_JSON_BYTES_MAX, CHUNK_BYTES, READ_RECORDS_DEFAULT, READ_WAIT_MAX,
 };
 use crate::common::request::{
     InPath, InQuery, Level, accepts, check_record_count, fence, is_form, is_json, parse_json,
@@ -285,12 +286,12 @@ pub(crate) async fn append(
     let is_json = is_json(&headers);
     let bytes_max =
         if is_json || query.split.is_some() { APPEND_JSON_BYTES_MAX } else { RECORD_BYTES_MAX };
-    let mut permit = caller.app.admit_body();
-    let body = read_body(&headers, body, bytes_max, |bytes| permit.grow(bytes)).await?;
+    let body = read_body(&headers, body, bytes_max, |bytes| caller.memory.hold_body(bytes)).await?;
     let records: Vec<NewRecord> = if let Some(Split::Lines) = query.split {
         lines::split(&headers, &body)?
     } else if is_json {
         check_record_count(&body, RECORDS_MAX as usize)?;
+        hold_json_items(&caller.memory, &body)?;
         let AppendBody { records } = parse_json(&body)?;
         let records = records.into_iter().enumerate();
         records.map(|(index, record)| record.into_record(index)).collect::<Result<_, _>>()?
@@ -383,7 +384,7 @@ pub(crate) async fn read(
     let options = ReadOptions {
         level: query.level.into(),
         records_max: query.limit.unwrap_or(READ_RECORDS_DEFAULT).clamp(1, RECORDS_MAX),
-        bytes_max: READ_BYTES_MAX,
+        bytes_max: caller.memory.read_bytes(),
         // Only a read that waits may be empty when it starts behind an open transaction.
         wait: Duration::from_millis(query.wait_ms.min(1)),
     };
@@ -404,7 +405,8 @@ pub(crate) async fn read(
         }
         Ok((timeline, batch))
     };
-    let (timeline, batch, admission) = caller.app.huge_responses.admit(read).await?;
+    let (timeline, batch, admission) =
+        caller.app.huge_responses.admit(&caller.memory, read).await?;
     let accepted = if accepts(&headers, NDJSON) { Format::Ndjson } else { Format::Json };
     let page = render(&batch, query.format.unwrap_or(accepted), query.encoding, admission);
     Ok((timeline, page).into_response())
@@ -550,7 +552,7 @@ pub(crate) async fn show(
     let read =
         |log: Client| async move { log.with_lost_records().try_read(position, options).await };
     let read = || async { Ok(((), caller.with_log(&name, read).await?)) };
-    let ((), batch, admission) = caller.app.huge_responses.admit(read).await?;
+    let ((), batch, admission) = caller.app.huge_responses.admit(&caller.memory, read).await?;
     let record =
         batch.iter().next().filter(|record| record.position == position).ok_or_else(|| {
             let why = if batch.is_empty() {
@@ -644,7 +646,8 @@ pub(crate) async fn entries(
         let (log, timeline, batch) = read_now(&caller, name, from, options, if_timeline).await?;
         Ok(((log, timeline), batch))
     };
-    let ((log, timeline), batch, admission) = caller.app.huge_responses.admit(read).await?;
+    let ((log, timeline), batch, admission) =
+        caller.app.huge_responses.admit(&caller.memory, read).await?;
     // A record stores no ballot, because each new leader may choose it again in a higher one.
     let term = log.status().await?.ballot.round;
     let in_range = |record: &Record| end_index.is_none_or(|end| record.position.0 <= end);

@@ -15,6 +15,7 @@ use serde::{Deserialize, Serialize};
 use super::records::{Appended, JsonNewRecord, RECORDS_MAX};
 use crate::common::body::{JsonReply, SortedJson};
 use crate::common::error::{ApiCode, ApiError};
+use crate::common::expansion::hold_json_items;
 use crate::common::limits::APPEND_JSON_BYTES_MAX;
 use crate::common::request::{
     InQuery, NoQuery, fence, is_json, parse_json, read_body, refuse_body,
@@ -112,8 +113,9 @@ pub(crate) async fn commit(caller: Caller, _: NoQuery, request: Request) -> Json
         let why = "specify content-type application/json";
         return Err(ApiError::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, ApiCode::NoContentType, why));
     }
-    let mut permit = caller.app.admit_body();
-    let body = read_body(&headers, body, APPEND_JSON_BYTES_MAX, |bytes| permit.grow(bytes)).await?;
+    let hold = |bytes| caller.memory.hold_body(bytes);
+    let body = read_body(&headers, body, APPEND_JSON_BYTES_MAX, hold).await?;
+    hold_json_items(&caller.memory, &body)?;
     check_counts(&body)?;
     let TransactionBody { appends } = parse_json(&body)?;
     let (mut transaction, mut logs) = (caller.client().await?.transaction(), BTreeMap::new());

@@ -10,12 +10,13 @@ use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use futures_util::stream::{BoxStream, Fuse};
 use futures_util::{FutureExt, StreamExt};
+use loggos_budget::Charge;
 use prost::Message;
 use s2_api::data::{Json, Proto};
 use s2_api::mime::{JsonOrProto, content_type, is_s2s_proto};
 use s2_api::v1::error::ErrorCode;
 use s2_api::v1::stream::extract::AppendRequestRejection;
-use s2_api::v1::stream::{AppendAck, AppendInputStreamError, AppendRequest, proto};
+use s2_api::v1::stream::{AppendAck, AppendRequest, proto};
 use s2_common::caps::RECORD_BATCH_MAX;
 use s2_common::stream::AppendInput;
 use tokio::sync::mpsc;
@@ -23,15 +24,18 @@ use tokio::time::{Duration, sleep};
 
 use super::error::{S2Error, S2Result, refuse_encryption};
 use super::extract::{StreamPath, unpacked_body};
+use super::frames::{batches, item_bytes};
 use super::grant::Grant;
 use super::record::Input;
 use super::round::Outcome;
 use super::sequencer::RoundSize;
 use super::service::{S2S, Service, Shared};
 use super::store::StreamRef;
-use crate::common::app::{BodyPermit, stopped};
+use crate::common::app::stopped;
 use crate::common::body::session_response;
+use crate::common::expansion::hold_json_items;
 use crate::common::limits::APPEND_JSON_BYTES_MAX;
+use crate::common::memory::RequestMemory;
 use crate::common::request::{check_record_count, is_json};
 
 /// The largest batch in protobuf. Tiny headers take twice their metered size, and timestamps and
@@ -49,8 +53,8 @@ pub(super) async fn append(
 ) -> S2Result<Response> {
     let Service { store, sequencers } = &**service;
     let key = grant.stream_to_write(&path)?;
-    let mut permit = store.app.admit_body();
-    match parse(&mut permit, request).await? {
+    let (request, unread) = parse(&grant.caller.memory, request).await?;
+    match request {
         AppendRequest::Unary {
             encryption_key,
             create_stream_config_patch,
@@ -69,33 +73,43 @@ pub(super) async fn append(
                 JsonOrProto::Proto => Proto(proto::AppendAck::from(ack)).into_response(),
             })
         }
-        AppendRequest::S2s { encryption_key, create_stream_config_patch, inputs, .. } => {
+        AppendRequest::S2s { encryption_key, create_stream_config_patch, .. } => {
             refuse_encryption(encryption_key)?;
             let permit = grant.caller.admit_subscriber()?;
             let access = grant.append_access(create_stream_config_patch);
             let stream = store.resolve(&key, &access).await?;
             let (frames, response) = session_response(S2S, permit);
-            let session = Session { grant, inputs: inputs.fuse(), held: None, frames };
+            let inputs = batches(unread, &grant.caller.memory).fuse();
+            let session = Session { grant, inputs, held: None, memory: Vec::new(), frames };
             tokio::spawn(session.run(service.0.clone(), stream));
             Ok(response)
         }
     }
 }
 
-async fn parse(permit: &mut BodyPermit<'_>, request: Request) -> S2Result<AppendRequest> {
-    let (head, mut body) = request.into_parts();
-    if !content_type(&head.headers).as_ref().is_some_and(is_s2s_proto) {
-        let bytes_max =
-            if is_json(&head.headers) { APPEND_JSON_BYTES_MAX } else { PROTO_BYTES_MAX };
-        let bytes = unpacked_body(&head.headers, body, bytes_max, |more| permit.grow(more)).await?;
-        if is_json(&head.headers) {
-            check_record_count(&bytes, RECORD_BATCH_MAX.count)?;
+/// Also returns the body of a session, which is left unread.
+async fn parse(memory: &RequestMemory, request: Request) -> S2Result<(AppendRequest, Body)> {
+    let (head, body) = request.into_parts();
+    let (batch, unread) = if content_type(&head.headers).as_ref().is_some_and(is_s2s_proto) {
+        (Bytes::new(), body)
+    } else {
+        let is_json = is_json(&head.headers);
+        let bytes_max = if is_json { APPEND_JSON_BYTES_MAX } else { PROTO_BYTES_MAX };
+        let hold = |more| memory.hold_body(more);
+        let batch = unpacked_body(&head.headers, body, bytes_max, hold).await?;
+        let mime = content_type(&head.headers);
+        if let Some(JsonOrProto::Proto) = mime.as_ref().and_then(JsonOrProto::from_mime) {
+            memory.hold(item_bytes(&batch, ErrorCode::BadProto)?)?;
+        } else {
+            check_record_count(&batch, RECORD_BATCH_MAX.count)?;
+            hold_json_items(memory, &batch)?;
         }
-        body = Body::from(bytes);
-    }
-    let mut request = Request::from_parts(head, body);
+        (batch, Body::empty())
+    };
+    let mut request = Request::from_parts(head, batch.into());
     DefaultBodyLimit::disable().apply(&mut request);
-    AppendRequest::from_request(request, &()).await.map_err(|rejection| {
+    let parsed = AppendRequest::from_request(request, &()).await;
+    parsed.map(|request| (request, unread)).map_err(|rejection| {
         let code = match rejection {
             AppendRequestRejection::HeaderRejection(_) => ErrorCode::BadHeader,
             AppendRequestRejection::JsonRejection(_) => ErrorCode::BadJson,
@@ -109,9 +123,11 @@ async fn parse(permit: &mut BodyPermit<'_>, request: Request) -> S2Result<Append
 /// An append session. Each round appends the batches that arrived during the previous round.
 struct Session {
     grant: Grant,
-    inputs: Fuse<BoxStream<'static, Result<AppendInput, AppendInputStreamError>>>,
+    inputs: Fuse<BoxStream<'static, S2Result<(AppendInput, Charge)>>>,
     /// An input that was received but did not fit in the previous round.
     held: Option<S2Result<Input>>,
+    /// The memory of the inputs that are not appended yet, oldest first.
+    memory: Vec<Charge>,
     frames: mpsc::Sender<Bytes>,
 }
 
@@ -148,6 +164,7 @@ impl Session {
                     }
                 }
             };
+            self.memory.drain(..self.memory.len().saturating_sub(self.held.iter().len()));
             let outcome = outcome.unwrap_or_else(Outcome::from);
             let has_failed = outcome.error.is_some();
             if frames.send(encode(outcome)).await.is_err() || has_failed {
@@ -161,11 +178,10 @@ impl Session {
         if self.held.is_some() {
             return self.held.take();
         }
-        Some(match self.inputs.next().await? {
-            Ok(input) => self.grant.permit(input.into()),
-            Err(AppendInputStreamError::Validation(error)) => Err(error.into()),
-            Err(error) => Err(S2Error::new(ErrorCode::BadFrame, error)),
-        })
+        Some(self.inputs.next().await?.and_then(|(input, memory)| {
+            self.memory.push(memory);
+            self.grant.permit(input.into())
+        }))
     }
 
     /// Collects `first` and as many already received inputs as fit in one round.

@@ -1,7 +1,7 @@
 //! `GET /v1/streams/{stream}/records` and its tail: one answer, Server-Sent Events, or a session.
 //!
 //! Guarantee: a client that reads slowly holds one batch, in addition to the one buffered in its
-//! connection.
+//! connection. A batch for which there is no memory is dropped, and read again later.
 
 use axum::http::Uri;
 use axum::response::{IntoResponse, Response};
@@ -33,6 +33,7 @@ use super::store::Store;
 use crate::common::app::stopped;
 use crate::common::body::{EVENT_STREAM, session_response};
 use crate::common::limits::READ_WAIT_MAX;
+use crate::common::memory::RequestMemory;
 use crate::common::timeline::Timeline;
 
 /// An extension of S2's API, whose cursors do not identify their stream.
@@ -136,16 +137,33 @@ async fn feed(
         let next = tokio::select! {
             () = pieces.closed() => return,
             () = stopped(&mut stop) => Err(S2Error::draining()),
-            next = reader.next() => next,
+            next = next_piece(&mut reader, encoding, &grant.caller.memory) => next,
         };
-        let render = |output| encoding.render(output, reader.delivered());
-        match next.and_then(|output| output.map(render).transpose()) {
+        match next {
             Ok(Some(piece)) => match grant.release(piece.len()).await {
                 Ok(()) => room.send(piece),
                 Err(error) => return room.send(encoding.render_end(Some(error))),
             },
             end => return room.send(encoding.render_end(end.err())),
         }
+    }
+}
+
+async fn next_piece(
+    reader: &mut Reader,
+    encoding: Encoding,
+    memory: &RequestMemory,
+) -> S2Result<Option<Bytes>> {
+    loop {
+        let before = reader.clone();
+        let Some(output) = reader.next().await? else { return Ok(None) };
+        let piece = encoding.render(output, reader.delivered())?;
+        let bytes = piece.len();
+        if let Ok(piece) = memory.charge_piece(piece) {
+            return Ok(Some(piece));
+        }
+        *reader = before;
+        memory.clone().wait_for_room(bytes).await;
     }
 }
 

@@ -52,7 +52,7 @@ async fn find_timestamp(log: &StreamLog, timestamp: u64) -> S2Result<u64> {
     Ok(low)
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Reader {
     log: Client,
     next: u64,

@@ -11,10 +11,12 @@ use axum::body::Body;
 use axum::response::Response;
 use bytes::Bytes;
 use http_body::{Body as HttpBody, Frame, SizeHint};
+use loggos_budget::{Account, Charge};
 use tokio::time::{Instant, sleep};
 
 use crate::common::body::Permit;
 use crate::common::limits::{CHUNK_BYTES, IDLE_TIME_MAX, WRITE_STALL_MAX};
+use crate::common::memory::keep_with;
 
 /// A marker for one stall-check interval. Output that waits for the client holds a clone, so a
 /// clone that outlives the following interval reveals a stall.
@@ -33,16 +35,19 @@ struct State {
 
 /// The requests of one connection.
 #[derive(Clone, Debug)]
-pub(crate) struct Activity(Arc<Mutex<State>>);
+pub(crate) struct Activity {
+    state: Arc<Mutex<State>>,
+    pub(crate) account: Account,
+}
 
 impl Activity {
-    pub(crate) fn new() -> Activity {
+    pub(crate) fn new(account: Account) -> Activity {
         let state = State { requests: 0, used_at: Instant::now(), period: Period::default() };
-        Activity(Arc::new(Mutex::new(state)))
+        Activity { state: Arc::new(Mutex::new(state)), account }
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// When the connection became idle, or `None` while a request is open.
@@ -81,8 +86,9 @@ impl OpenRequest {
     pub(crate) fn respond(mut self, mut response: Response) -> Response<WatchedBody> {
         self._permit = response.extensions_mut().remove();
         self.may_stall = response.extensions().get::<MayStall>().is_some();
+        let unpolled = self.activity.account.charge(response.size_hint().lower() as usize);
         let (waiting, request) = (Some(self.period()), Arc::new(self));
-        response.map(|body| WatchedBody { body, rest: Bytes::new(), request, waiting })
+        response.map(|body| WatchedBody { body, rest: Bytes::new(), request, waiting, unpolled })
     }
 
     fn period(&self) -> Period {
@@ -97,18 +103,6 @@ impl Drop for OpenRequest {
     }
 }
 
-/// Bytes of a response. The HTTP library may keep them long after it has dropped their body.
-struct Piece {
-    bytes: Bytes,
-    _holds: (Arc<OpenRequest>, Period),
-}
-
-impl AsRef<[u8]> for Piece {
-    fn as_ref(&self) -> &[u8] {
-        &self.bytes
-    }
-}
-
 /// Yields a body in small chunks, so that a slow client's progress is visible.
 pub(crate) struct WatchedBody {
     body: Body,
@@ -116,6 +110,8 @@ pub(crate) struct WatchedBody {
     request: Arc<OpenRequest>,
     /// Set while waiting for the client, and `None` while waiting for the body to produce data.
     waiting: Option<Period>,
+    /// The memory of a complete body, until its data is taken and counted as `rest`.
+    unpolled: Charge,
 }
 
 impl HttpBody for WatchedBody {
@@ -129,15 +125,17 @@ impl HttpBody for WatchedBody {
         self.waiting = None;
         if self.rest.is_empty() {
             match ready!(Pin::new(&mut self.body).poll_frame(context)?).map(Frame::into_data) {
-                Some(Ok(data)) => self.rest = data,
+                Some(Ok(data)) => {
+                    self.unpolled.resize(0);
+                    self.rest = keep_with(self.unpolled.account().charge(data.len()), data);
+                }
                 other => return Poll::Ready(other.and_then(Result::err).map(Ok)),
             }
         }
         let (length, period) = (self.rest.len().min(CHUNK_BYTES), self.request.period());
         self.waiting = Some(period.clone());
-        let piece =
-            Piece { bytes: self.rest.split_to(length), _holds: (self.request.clone(), period) };
-        Poll::Ready(Some(Ok(Frame::data(Bytes::from_owner(piece)))))
+        let piece = keep_with((self.request.clone(), period), self.rest.split_to(length));
+        Poll::Ready(Some(Ok(Frame::data(piece))))
     }
 
     fn is_end_stream(&self) -> bool {
@@ -155,6 +153,7 @@ mod tests {
     use std::future::poll_fn;
 
     use futures_util::FutureExt;
+    use loggos_budget::Budget;
     use tokio::sync::Semaphore;
     use tokio::time::timeout;
 
@@ -163,7 +162,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn only_what_waits_for_the_client_is_a_stall() {
-        let (activity, permits) = (Activity::new(), Arc::new(Semaphore::new(1)));
+        let (activity, permits) =
+            (Activity::new(Budget::default().account()), Arc::new(Semaphore::new(1)));
         let stalls = async || timeout(10 * IDLE_TIME_MAX, activity.stalled()).await.is_ok();
         assert!(stalls().await, "no request");
         let (pieces, response) = session_response(
@@ -184,7 +184,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn an_unread_watch_stream_leaves_its_connection_open() {
-        let (activity, mut response) = (Activity::new(), Response::new(Body::from("events")));
+        let (activity, mut response) =
+            (Activity::new(Budget::default().account()), Response::new(Body::from("events")));
         response.extensions_mut().insert(MayStall);
         let _unread = activity.begin_request().respond(response);
         assert!(timeout(10 * IDLE_TIME_MAX, activity.stalled()).await.is_err());

@@ -9,6 +9,7 @@ use axum::http::{Method, StatusCode};
 use axum::middleware::{Next, from_fn_with_state};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{MethodRouter, get, post};
+use http_body::Body as _;
 
 use crate::common::abandoned::finish_once_begun;
 use crate::common::app::App;
@@ -155,6 +156,7 @@ async fn admit(
     }
     let permit = caller.admit_request()?;
     let has_steps = matches!(*request.method(), Method::PUT | Method::PATCH | Method::DELETE);
+    let is_read = request.method().is_safe();
     let answer = async move {
         let mut response = next.run(request).await;
         // A streaming response already carries a subscriber permit, which is kept instead.
@@ -164,5 +166,10 @@ async fn admit(
     if has_steps {
         return Ok(finish_once_begun(answer).await);
     }
-    Ok(answer.await)
+    let response = answer.await;
+    // Only a read can still be refused. The server charges the response when it sends it.
+    if is_read {
+        drop(caller.memory.charge(response.body().size_hint().lower() as usize)?);
+    }
+    Ok(response)
 }

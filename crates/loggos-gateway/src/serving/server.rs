@@ -13,18 +13,20 @@ use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
 use hyper_util::server::graceful::GracefulShutdown;
 use hyper_util::service::TowerToHyperService;
+use loggos_budget::{Budget, SWEEP_INTERVAL};
 use loggos_client::Compression;
 use loggos_gateway_common::pauses::ProcessPauses;
 use tokio::net::TcpStream;
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep, sleep_until, timeout};
+use tokio::time::{Instant, MissedTickBehavior, interval, sleep, sleep_until, timeout};
 
 use crate::common::app::{App, stopped};
 use crate::common::limits::{
-    CHUNK_BYTES, H2_STREAMS_MAX, H2_WINDOW_BYTES, HEADER_BYTES_MAX, HEADER_LINES_MAX,
-    HEADER_TIME_MAX, WRITE_STALL_MAX,
+    CHUNK_BYTES, EMBEDDED_MEMORY_BYTES, H2_STREAMS_MAX, H2_WINDOW_BYTES_MAX, H2_WINDOW_BYTES_MIN,
+    HEADER_BYTES_MAX, HEADER_LINES_MAX, HEADER_TIME_MAX, WRITE_STALL_MAX,
 };
+use crate::common::memory::RequestMemory;
 use crate::common::options::{Api, ExtraOptions, GatewayOptions};
 use crate::etcd;
 use crate::json::cluster;
@@ -162,7 +164,12 @@ async fn serve(
     hosts: &Hosts,
     mut stopping: watch::Receiver<bool>,
 ) -> Option<tokio::net::TcpListener> {
-    let mut open = OpenConnections { taken: Vec::new(), count: options.connections_max };
+    let budget = Some(extra.memory.clone()).filter(Budget::has_limit);
+    let budget = budget.unwrap_or_else(|| Budget::of_process(EMBEDDED_MEMORY_BYTES));
+    let count = options.connections_max.min(budget.connections_max());
+    let mut open = OpenConnections { taken: Vec::new(), count, budget };
+    let mut sweeps = interval(SWEEP_INTERVAL);
+    sweeps.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let app = Arc::new(App::new(options.clone(), extra.compression, stopping.clone()));
     let router = match app.options.api {
         Api::Http => {
@@ -177,6 +184,10 @@ async fn serve(
     loop {
         let accepted = tokio::select! {
             accepted = accept(&listener) => accepted,
+            _ = sweeps.tick() => {
+                open.close_stalled();
+                continue;
+            }
             () = stopped(&mut stopping) => break,
             cluster = &mut replacement, if options.own_node.is_none() => {
                 tracing::warn!(%cluster, "the cluster was replaced: the gateway starts afresh");
@@ -184,14 +195,18 @@ async fn serve(
             }
         };
         match accepted {
-            Ok(stream) if open.make_room().await => open.taken.push(serve_connection(
-                stream,
-                &app,
-                &router,
-                &connections,
-                hosts.clone(),
-                pauses.clone(),
-            )),
+            Ok(stream) if open.make_room().await => {
+                let served = serve_connection(
+                    stream,
+                    &open,
+                    &app,
+                    &router,
+                    &connections,
+                    hosts.clone(),
+                    pauses.clone(),
+                );
+                open.taken.push(served);
+            }
             Ok(stream) => refusals.refuse(stream).await,
             Err(error) => {
                 tracing::warn!(%error, "the HTTP gateway failed to accept a connection");
@@ -225,9 +240,31 @@ type Served = (Activity, tokio::task::JoinHandle<()>);
 struct OpenConnections {
     taken: Vec<Served>,
     count: usize,
+    budget: Budget,
 }
 
 impl OpenConnections {
+    /// Closes the stalled connections that hold the most, if memory is short.
+    fn close_stalled(&mut self) {
+        self.taken.retain(|(_, task)| !task.is_finished());
+        let stalled = self.budget.stalled(self.taken.iter().map(|(of, task)| (task, &of.account)));
+        if !stalled.is_empty() {
+            tracing::warn!(
+                count = stalled.len(),
+                "closing HTTP connections that have stalled, and hold the most of the limit \
+                 `client_memory`"
+            );
+        }
+        stalled.into_iter().for_each(tokio::task::JoinHandle::abort);
+    }
+
+    /// The HTTP/2 window of the next connection. The HTTP library buffers that much without a
+    /// charge, so windows shrink as connections are added.
+    fn window_bytes(&self) -> usize {
+        let share = self.budget.bytes_max() / 32 / (self.taken.len() + 1);
+        share.clamp(H2_WINDOW_BYTES_MIN, H2_WINDOW_BYTES_MAX)
+    }
+
     /// Returns whether another connection fits. At the limit, closes the one that has been idle
     /// longest, so that idle clients cannot lock out others.
     async fn make_room(&mut self) -> bool {
@@ -248,7 +285,7 @@ impl OpenConnections {
 }
 
 /// Configures HTTP/1.1, and HTTP/2 for clients that send its preface.
-fn protocols(api: Api) -> auto::Builder<TokioExecutor> {
+fn protocols(api: Api, window_bytes: usize) -> auto::Builder<TokioExecutor> {
     let mut builder = auto::Builder::new(TokioExecutor::new());
     builder
         .http1()
@@ -261,7 +298,8 @@ fn protocols(api: Api) -> auto::Builder<TokioExecutor> {
         .timer(TokioTimer::new())
         .max_header_list_size(HEADER_BYTES_MAX as u32)
         .max_concurrent_streams(H2_STREAMS_MAX * api.factor() as u32)
-        .initial_connection_window_size(H2_WINDOW_BYTES)
+        .initial_connection_window_size(window_bytes as u32)
+        .initial_stream_window_size((window_bytes / 4).max(H2_WINDOW_BYTES_MIN) as u32)
         .max_frame_size(CHUNK_BYTES as u32)
         .max_send_buf_size(CHUNK_BYTES)
         .keep_alive_interval(WRITE_STALL_MAX)
@@ -272,13 +310,15 @@ fn protocols(api: Api) -> auto::Builder<TokioExecutor> {
 /// Serves a connection on a task of its own.
 fn serve_connection(
     stream: TcpStream,
+    open: &OpenConnections,
     app: &Arc<App>,
     router: &Router,
     connections: &GracefulShutdown,
     hosts: Hosts,
     pauses: Arc<ProcessPauses>,
 ) -> Served {
-    let (router, activity) = (TowerToHyperService::new(router.clone()), Activity::new());
+    let (activity, window_bytes) = (Activity::new(open.budget.account()), open.window_bytes());
+    let router = TowerToHyperService::new(router.clone());
     let (of_requests, of_task) = (activity.clone(), activity.clone());
     let (app, watcher) = (app.clone(), connections.watcher());
     let connection = async move {
@@ -290,6 +330,7 @@ fn serve_connection(
         let (socket, peer) = opened?;
         let service = service_fn(move |mut request: hyper::Request<_>| {
             peer.describe(request.extensions_mut());
+            request.extensions_mut().insert(RequestMemory::new(&of_requests.account));
             if let Some(refusal) = hosts.refusal(&request) {
                 request.extensions_mut().insert(refusal);
             }
@@ -306,9 +347,8 @@ fn serve_connection(
             }
         });
         let socket = TokioIo::new(Watched::new(socket, app.options.api));
-        watcher
-            .watch(protocols(app.options.api).serve_connection(socket, service).into_owned())
-            .await
+        let protocols = protocols(app.options.api, window_bytes);
+        watcher.watch(protocols.serve_connection(socket, service).into_owned()).await
     };
     let task = tokio::spawn(async move {
         let ended = tokio::select! {

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use loggos_base::records::Codecs;
 use loggos_base::{Ballot, GroupId, IdMap, Instant, LogId, Position, Quota};
+use loggos_budget::{ALLOWANCE_BYTES, Budget, EXHAUSTED};
 use loggos_io::{CloseReason, ConnId, Io, MIGRATION_BYTES_MAX, Net, SendPart};
 use tracing::{debug, warn};
 
@@ -18,6 +19,7 @@ use super::accounts::{Accounts, Principal, Usage};
 use super::admission::{Admission, ConnectionLimits, LogRateLimiter};
 use super::audit_log::AuditEntry;
 use super::client_hello::ClientHello;
+use super::client_memory::{ClientMemory, Holding, REPLY_COPIES};
 use super::error::{RequestError, refusal};
 use super::log_numbers::LogNumbers;
 use super::record_read::RecordRead;
@@ -33,6 +35,9 @@ use crate::wire::{
 
 /// How long a client counts as a bulk sender after it last sent a large amount of data.
 const BULK_TIME: Duration = Duration::from_millis(200);
+
+/// The largest empty buffer that a connection keeps if the memory budget permits no more.
+const IDLE_BUFFER_BYTES_MAX: usize = 4096;
 
 /// The maximum number of huge requests that are received at a time. The others wait in their
 /// sockets.
@@ -127,6 +132,10 @@ struct Client {
     bulk_at: Instant,
     /// Whether the connection is listed in [`Clients::dirty`].
     is_dirty: bool,
+    /// Whether the connection has an entry in [`Clients::memory`].
+    is_charged: bool,
+    /// Whether this is the pipe of a gateway in this process, which limits its own clients.
+    is_gateway: bool,
 }
 
 impl Client {
@@ -155,14 +164,30 @@ impl Client {
             has_uploaded: false,
             bulk_at: now,
             is_dirty: false,
+            is_charged: false,
+            is_gateway: from.port() == 0,
         }
     }
 
     #[inline]
-    fn takes_replies(&self, accounts: &Accounts, limits: &ServerLimits) -> bool {
-        self.queue.queued_bytes() < limits.client_queue_bytes_max
+    fn takes_replies(&self, accounts: &Accounts, budget: &Budget, limits: &ServerLimits) -> bool {
+        let (queued, queued_max) = (self.queue.queued_bytes(), limits.client_queue_bytes_max);
+        queued < queued_max
+            && (!self.is_charged || self.is_gateway || queued < budget.ration(queued_max))
             && !self.awaits_upload
             && !self.principal.is_some_and(|of| accounts.is_throttled(of))
+    }
+
+    /// Charges the connection's buffers. Returns false if they have grown beyond the budget.
+    #[inline]
+    fn settle(&mut self, conn: ConnId, memory: &mut ClientMemory, decoded_bytes: usize) -> bool {
+        let upload = self.decoder.as_ref().map_or(0, |decoder| decoder.buffered_bytes());
+        let bytes = REPLY_COPIES * self.queue.queued_bytes() + self.backlog.len() + upload;
+        if !self.is_charged && bytes <= ALLOWANCE_BYTES {
+            return true;
+        }
+        self.is_charged = bytes > ALLOWANCE_BYTES;
+        memory.update(conn, Holding { bytes, is_gateway: self.is_gateway, decoded_bytes })
     }
 
     #[inline]
@@ -192,6 +217,7 @@ pub(super) struct Clients {
     /// Connections with replies to flush.
     dirty: Vec<ConnId>,
     buffers: ReplyBuffers,
+    memory: ClientMemory,
     /// The connections that are partway through sending a huge request, oldest first.
     huge_uploads: Vec<ConnId>,
     uploads_checked_at: Instant,
@@ -210,6 +236,7 @@ impl Clients {
             admission: Admission::default(),
             accounts: Accounts::default(),
             buffers: ReplyBuffers::default(),
+            memory: ClientMemory::default(),
             huge_uploads: Vec::new(),
             uploads_checked_at: Instant::default(),
             delayed: VecDeque::new(),
@@ -225,6 +252,14 @@ impl Clients {
 
     pub(super) fn set_limits(&mut self, limits: ConnectionLimits) {
         self.admission.set_limits(limits);
+    }
+
+    pub(super) fn memory(&self) -> &ClientMemory {
+        &self.memory
+    }
+
+    pub(super) fn memory_mut(&mut self) -> &mut ClientMemory {
+        &mut self.memory
     }
 
     pub(super) fn admission(&self) -> &Admission {
@@ -322,8 +357,8 @@ impl Clients {
         }
     }
 
-    /// Closes a connection whose handshake is pending, without a reply: none can be sent before the
-    /// handshake.
+    /// Closes a connection that cannot be sent a reply, because its handshake is pending or its
+    /// client has stalled.
     pub(super) fn reject<I: Io>(&mut self, io: &mut I, conn: ConnId, why: &str) {
         Net::close(io, conn);
         let Some(from) = self.remove(conn) else { return };
@@ -437,10 +472,10 @@ impl Clients {
         }
     }
 
-    /// Replies with a protocol error, and closes the connection.
-    pub(super) fn refuse_garbage<I: Io>(&mut self, io: &mut I, conn: ConnId, error: RequestError) {
+    /// Replies with an error that belongs to no request, and closes the connection.
+    pub(super) fn refuse_input(&mut self, now: Instant, conn: ConnId, error: RequestError) {
         let text = error.text().to_owned();
-        self.log_refusal(io.now(), conn, &text);
+        self.log_refusal(now, conn, &text);
         let group = self.group;
         let Client { phase, encoder, queue, .. } = self.client_mut(conn);
         if *phase == Phase::Handshake {
@@ -451,8 +486,23 @@ impl Clients {
             queue.encode(|out| encode_response(&response, group, encoder, out));
         }
         *phase = Phase::Closing;
-        queue.flush(io, conn);
         self.mark_dirty(conn);
+    }
+
+    /// Drops the input of a client for which there is no memory. Holding it back would not help,
+    /// because each waiting connection keeps what has already arrived.
+    #[cold]
+    fn shed_input(&mut self, now: Instant, conn: ConnId) {
+        let Some(client) = self.conns.get_mut(&conn) else { return };
+        let upload = client.decoder.as_ref().map_or(0, |decoder| decoder.buffered_bytes());
+        if client.phase != Phase::Client || client.backlog.len() + upload <= ALLOWANCE_BYTES {
+            return;
+        }
+        (client.decoder, client.backlog) = (Some(Box::default()), Vec::new());
+        client.backlog_decoded = 0;
+        client.settle(conn, &mut self.memory, 0);
+        self.note_upload(conn, false);
+        self.refuse_input(now, conn, RequestError::new(ErrorCode::Overloaded, EXHAUSTED));
     }
 
     // ---- input ------------------------------------------------------------------------------
@@ -462,6 +512,7 @@ impl Clients {
     #[inline]
     pub(super) fn on_received(
         &mut self,
+        now: Instant,
         conn: ConnId,
         bytes: &[u8],
         may_migrate: impl FnOnce() -> bool,
@@ -470,6 +521,9 @@ impl Clients {
         let Some(client) = self.conns.get_mut(&conn) else { return Input::Done };
         if !client.backlog.is_empty() {
             client.backlog.extend_from_slice(bytes);
+            if !client.settle(conn, &mut self.memory, 0) {
+                self.shed_input(now, conn);
+            }
             return Input::Done;
         }
         if client.phase == Phase::Delayed {
@@ -515,7 +569,9 @@ impl Clients {
     ) -> NextFrame {
         let Some(client) = self.conns.get(&conn) else { return NextFrame::Ignored };
         match client.phase {
-            Phase::Client if !client.takes_replies(&self.accounts, limits) => {
+            Phase::Client
+                if !client.takes_replies(&self.accounts, self.memory.budget(), limits) =>
+            {
                 NextFrame::WaitsForClient
             }
             Phase::Client if !has_room => NextFrame::WaitsForRoom,
@@ -534,15 +590,23 @@ impl Clients {
         self.bytes_at_request_max
     }
 
-    /// Gives the decoder back, if the connection still exists.
+    /// Gives the decoder back after it has consumed `bytes`, if the connection still exists.
     #[inline]
-    pub(super) fn return_decoder(&mut self, conn: ConnId, decoder: Box<FrameDecoder>) {
-        if let Some(client) = self.conns.get_mut(&conn) {
-            let is_uploading = client.decoder.insert(decoder).is_inside_huge_frame();
-            if is_uploading || !self.huge_uploads.is_empty() {
-                client.has_uploaded = true;
-                self.note_upload(conn, is_uploading);
-            }
+    pub(super) fn return_decoder(
+        &mut self,
+        now: Instant,
+        conn: ConnId,
+        (decoder, bytes): (Box<FrameDecoder>, usize),
+    ) {
+        let Some(client) = self.conns.get_mut(&conn) else { return };
+        let is_uploading = client.decoder.insert(decoder).is_inside_huge_frame();
+        let fits = client.settle(conn, &mut self.memory, bytes);
+        if is_uploading || !self.huge_uploads.is_empty() {
+            client.has_uploaded = true;
+            self.note_upload(conn, is_uploading);
+        }
+        if !fits {
+            self.shed_input(now, conn);
         }
     }
 
@@ -580,11 +644,14 @@ impl Clients {
     }
 
     /// Keeps `rest` of the input for later, and stops receiving.
-    pub(super) fn pause<N: Net>(&mut self, net: &mut N, conn: ConnId, rest: &[u8]) {
-        let client = self.client_mut(conn);
+    pub(super) fn pause<I: Io>(&mut self, io: &mut I, conn: ConnId, rest: &[u8]) {
+        let client = self.conns.get_mut(&conn).expect("the caller has checked the connection");
         client.backlog.extend_from_slice(rest);
         if !std::mem::replace(&mut client.is_paused, true) {
-            net.pause(conn);
+            Net::pause(io, conn);
+        }
+        if !client.settle(conn, &mut self.memory, 0) {
+            self.shed_input(io.now(), conn);
         }
     }
 
@@ -602,6 +669,7 @@ impl Clients {
         conn: ConnId,
         (mut backlog, decoded): (Vec<u8>, usize),
     ) -> bool {
+        let permits_spares = self.memory.permits_spares(self.conns.len());
         let Some(client) = self.conns.get_mut(&conn) else { return false };
         client.is_paused = decoded < backlog.len();
         if client.is_paused {
@@ -609,8 +677,12 @@ impl Clients {
         } else {
             net.resume(conn);
             backlog.clear();
+            if !permits_spares {
+                backlog.shrink_to_fit();
+            }
         }
         client.backlog = backlog;
+        client.settle(conn, &mut self.memory, 0);
         client.is_paused
     }
 
@@ -619,7 +691,20 @@ impl Clients {
     /// Whether more may be sent to the client: its reply queue is below the limit, and it is not
     /// throttled.
     pub(super) fn takes_replies(&self, conn: ConnId, limits: &ServerLimits) -> bool {
-        self.conns.get(&conn).is_some_and(|client| client.takes_replies(&self.accounts, limits))
+        let (accounts, budget) = (&self.accounts, self.memory.budget());
+        self.conns.get(&conn).is_some_and(|client| client.takes_replies(accounts, budget, limits))
+    }
+
+    /// Whether there is memory to queue a reply of this size.
+    #[inline]
+    pub(super) fn has_memory(&self, conn: ConnId, bytes: usize, limits: &ServerLimits) -> bool {
+        // A gateway may have reserved the whole budget for the very replies that it waits for.
+        let is_allowed = |client: &Client| match client.queue.queued_bytes() {
+            queued if client.is_gateway => queued < limits.client_queue_bytes_max,
+            queued => REPLY_COPIES * (queued + bytes) <= ALLOWANCE_BYTES,
+        };
+        self.memory.budget().has_room(REPLY_COPIES * bytes)
+            || self.conns.get(&conn).is_none_or(is_allowed)
     }
 
     /// Whether the client's queue has room for a huge reply. Without this check, many waiting reads
@@ -645,6 +730,9 @@ impl Clients {
         if let Some(client) = self.conns.get_mut(&conn) {
             let Client { encoder, queue, .. } = client;
             queue.encode(|out| encode_response(response, group, encoder, out));
+            if queue.queued_bytes() > ALLOWANCE_BYTES {
+                client.settle(conn, &mut self.memory, 0);
+            }
             client.mark_dirty(conn, &mut self.dirty);
         }
     }
@@ -657,6 +745,7 @@ impl Clients {
             && let Some(client) = self.conns.get_mut(&conn)
         {
             client.queue.push_bytes(read.into_frame(tail, self.group, &mut client.encoder));
+            client.settle(conn, &mut self.memory, 0);
             client.mark_dirty(conn, &mut self.dirty);
         } else {
             self.respond(conn, &read.response(tail));
@@ -709,13 +798,22 @@ impl Clients {
         conn: ConnId,
         mut parts: Vec<SendPart>,
     ) -> Result<(), Vec<SendPart>> {
+        let connections = self.conns.len();
         let Some(client) = self.conns.get_mut(&conn) else { return Err(parts) };
         for part in &mut parts {
             if let SendPart::Bytes(bytes) = part {
                 self.buffers.reclaim(bytes);
+                if bytes.capacity() > IDLE_BUFFER_BYTES_MAX
+                    && !self.memory.permits_spares(connections)
+                {
+                    *bytes = Vec::new();
+                }
             }
         }
         client.queue.on_sent(parts);
+        if client.is_charged {
+            client.settle(conn, &mut self.memory, 0);
+        }
         client.mark_dirty(conn, &mut self.dirty);
         Ok(())
     }
@@ -766,6 +864,7 @@ impl Clients {
     pub(super) fn remove(&mut self, conn: ConnId) -> Option<SocketAddr> {
         let client = self.conns.remove(&conn)?;
         self.note_upload(conn, false);
+        self.memory.remove(conn);
         self.admission.remove(client.handshake_deadline, conn, client.principal.is_some());
         client.principal.into_iter().for_each(|of| self.accounts.disconnect(of, conn));
         Some(client.from)

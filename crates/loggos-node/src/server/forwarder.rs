@@ -118,7 +118,7 @@ impl Forwarder {
     }
 
     fn on_received<I: Io>(&mut self, io: &mut I, conn: ConnId, mut bytes: &[u8]) {
-        match self.clients.on_received(conn, bytes, || true) {
+        match self.clients.on_received(io.now(), conn, bytes, || true) {
             Input::Decode if self.clients.phase(conn) == Some(Phase::Handshake) => {}
             Input::Decode | Input::Done => return self.relays.on_received(io, conn, bytes),
             Input::TooMuch => {
@@ -130,7 +130,7 @@ impl Forwarder {
             Ok(frame) => frame.and_then(|frame| self.on_hello(io, conn, &frame)),
             Err(error) => Some(refusal(RefuseReason::Malformed, error.to_string())),
         };
-        self.clients.return_decoder(conn, decoder);
+        self.clients.return_decoder(io.now(), conn, (decoder, 0));
         match &refused {
             // Peers and clients with an outdated view are expected, and not worth a warning.
             Some(reply @ HelloReply::Refused { reason: RefuseReason::Starting, .. }) => {

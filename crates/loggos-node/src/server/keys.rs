@@ -130,6 +130,10 @@ impl Replica<'_> {
                 RequestError::new(ErrorCode::Overloaded, text),
             );
         }
+        if !self.clients.has_memory(conn, encoded.len(), self.limits) {
+            let error = RequestError::new(ErrorCode::Overloaded, loggos_budget::EXHAUSTED);
+            return self.clients.fail(conn, request, error);
+        }
         self.clients.charge_read(conn, encoded.len());
         respond(self.node, self.clients, asker, &encoded);
     }

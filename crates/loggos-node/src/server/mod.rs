@@ -15,6 +15,7 @@ mod authorizer;
 mod backups;
 mod board;
 mod client_hello;
+mod client_memory;
 mod clients;
 mod commands;
 mod cuts;

@@ -26,6 +26,7 @@ use super::{Gauges, ServerCounters, ServerLimits};
 use crate::node::{Node, RequestHandle};
 use crate::wire::ErrorCode;
 use loggos_base::{FairQueue, IdMap, Instant, LogId, Position, Slot};
+use loggos_budget::{Budget, EXHAUSTED};
 use loggos_io::tier::RecordBlock;
 use loggos_io::{ConnId, Io};
 use loggos_log::{ReadEntry, ReadError};
@@ -46,6 +47,10 @@ const COLLECT_TIME_MAX: Duration = Duration::from_millis(500);
 /// Replaces [`COLLECT_TIME_MAX`] while other reads wait for the disk. Clients take turns read by
 /// read, so long reads would otherwise starve a client that makes short ones.
 const CONTENDED_COLLECT_TIME_MAX: Duration = Duration::from_millis(50);
+
+/// The budget that each read in flight needs. One holds its reply and a whole slot, up to 3 MiB.
+const DISK_READ_BYTES: usize = 8 << 20;
+const DISK_READS_MIN: usize = 4;
 
 /// The parts of the server that reads need: the I/O, the replica and the client connections.
 pub(super) struct Backend<'a, I> {
@@ -87,6 +92,8 @@ pub(super) struct ReadService {
     /// Reads of the log's files in flight, by the number in their handle.
     disk_reads: IdMap<u64, RecordRead>,
     disk_reads_started: u64,
+    /// How many reads in flight the memory budget permits, if there is one.
+    affordable_reads: Option<usize>,
     /// Reads that wait for room in `disk_reads`.
     queued: FairQueue<ConnId, RecordRead>,
     tiered: TieredReads,
@@ -101,6 +108,11 @@ pub(super) struct ReadService {
 impl ReadService {
     pub(super) fn set_limits(&mut self, limits: ServerLimits) {
         self.limits = limits;
+    }
+
+    pub(super) fn set_budget(&mut self, budget: &Budget, group_count: u16) {
+        let reads = budget.bytes_max() / DISK_READ_BYTES / usize::from(group_count);
+        self.affordable_reads = Some(reads.max(DISK_READS_MIN));
     }
 
     pub(super) fn set_cache_bytes(&mut self, bytes: usize) {
@@ -262,8 +274,12 @@ impl ReadService {
         }
     }
 
+    fn disk_reads_max(&self) -> usize {
+        self.limits.disk_reads_max.min(self.affordable_reads.unwrap_or(usize::MAX))
+    }
+
     fn has_disk_room(&self) -> bool {
-        self.disk_reads.len() < self.limits.disk_reads_max
+        self.disk_reads.len() < self.disk_reads_max()
     }
 
     fn start_disk_read<I: Io>(&mut self, at: &mut Backend<'_, I>, mut read: RecordRead) {
@@ -410,6 +426,13 @@ impl ReadService {
         if read.block().len() > PAYLOAD_SIZE_MAX && !at.clients.takes_huge_reply(read.conn) {
             let text = "too many huge records wait on this connection";
             return self.fail(at, &read, RequestError::new(ErrorCode::Overloaded, text));
+        }
+        // A subscriber has been checked, and waits instead.
+        if read.purpose == ReadPurpose::Request
+            && !at.clients.has_memory(read.conn, read.block().len(), &self.limits)
+        {
+            read.release_memory(at.clients.buffers());
+            return self.fail(at, &read, RequestError::new(ErrorCode::Overloaded, EXHAUSTED));
         }
         self.counters.reads += 1;
         at.marks(read.log).into_iter().for_each(|marks| read.end_with(marks));

@@ -25,6 +25,7 @@ use tracing::{debug, info};
 use super::accounts::Principal;
 use super::authorizer::Authorizer;
 use super::backups::Listing;
+use super::client_memory::ClientMemory;
 use super::clients::Clients;
 use super::cuts::Cuts;
 use super::keys::{KeyService, Replica};
@@ -39,6 +40,7 @@ use super::{
 use crate::node::{CommitStage, Node, NodeFailure, Reply};
 use crate::wire::status::ResourceStatus;
 use loggos_base::{BlockPool, FairQueue, Founding, Instant, NodeId};
+use loggos_budget::Budget;
 use loggos_io::{ConnId, Event, Io, Net, Wait};
 use loggos_protocol::placement::NodeReport;
 
@@ -169,6 +171,13 @@ impl Server {
         Server { authorizer: Authorizer::new(options, &self.node), ..self }
     }
 
+    /// The same server, whose clients share `budget` with those of other groups and ports.
+    pub fn with_client_memory(mut self, budget: Budget) -> Server {
+        self.reads.set_budget(&budget, self.node.identity().group_count);
+        *self.clients.memory_mut() = ClientMemory::new(budget);
+        self
+    }
+
     /// Sets the limits on clients and pending handshakes.
     pub fn limit_connections(&mut self, limits: ConnectionLimits) {
         self.clients.set_limits(limits);
@@ -181,14 +190,12 @@ impl Server {
         }
     }
 
-    /// Updates the cache limits. Called whenever the caches may grow, because key spaces may need
-    /// the memory.
+    /// Updates the cache limits. Called whenever the caches may grow, because key spaces or clients
+    /// may need the memory.
     fn limit_caches(&mut self) {
-        let bytes = if self.key_memory.as_ref().is_none_or(KeyMemory::has_spare) {
-            self.read_cache_bytes
-        } else {
-            0
-        };
+        let has_spare = self.key_memory.as_ref().is_none_or(KeyMemory::has_spare)
+            && !self.clients.memory().budget().is_half_used();
+        let bytes = if has_spare { self.read_cache_bytes } else { 0 };
         self.node.cache_mut().set_extra_bytes_max(bytes / 2);
         self.reads.set_cache_bytes(bytes / 2);
     }
@@ -436,6 +443,23 @@ impl Server {
         self.has_deadlines = deadlines.iter().any(Option::is_some);
     }
 
+    /// Closes stalled clients if memory is short, and resumes the subscribers that wait for it.
+    /// Other threads free memory without waking this one, so that may take [`SLEEP_MAX`].
+    #[cold]
+    fn tend_memory<I: Io>(&mut self, io: &mut I) {
+        if let Some(stalled) = self.clients.memory_mut().sweep(io.now()) {
+            self.limit_caches();
+            for conn in stalled {
+                let why = "it has stalled, and holds the most of the limit `client_memory`";
+                self.clients.reject(io, conn, why);
+                self.drop_reads(conn);
+            }
+        }
+        self.close_invalid(io);
+        let (reads, mut at) = self.reads(io);
+        reads.resume_starved(&mut at);
+    }
+
     /// Ends the turn: migrates connections, decodes input that was held back, and starts every
     /// write and send.
     fn end_turn<I: Io>(&mut self, io: &mut I) -> Result<(), NodeFailure> {
@@ -449,6 +473,9 @@ impl Server {
         }
         if self.has_deadlines {
             self.tend_handshakes(io);
+        }
+        if self.clients.memory().has_charges() || self.reads.has_starved() {
+            self.tend_memory(io);
         }
         self.node.load().set_client_count(self.clients.admission().clients());
         self.node.update_room(io.now());

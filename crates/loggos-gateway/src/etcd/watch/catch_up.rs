@@ -25,6 +25,11 @@ impl CatchUp {
         self.waiting.is_empty() && self.handles.is_empty()
     }
 
+    /// The pages that have been asked for and not taken yet.
+    pub(super) fn page_count(&self) -> usize {
+        self.handles.len()
+    }
+
     /// Queues the watch for one page.
     pub(super) fn push(&mut self, id: WatchId, watch: Watch) {
         // Finish a partly read revision first, or every watch would hold a copy of it at once.

@@ -12,6 +12,7 @@ use loggos_base::{LogId, Position};
 use loggos_io::{ConnId, Io};
 
 use super::{Backend, ReadService};
+use crate::server::client_memory::REPLY_COPIES;
 use crate::server::error::RequestError;
 use crate::server::record_read::{ReadPurpose, RecordRead};
 use crate::wire::{ErrorCode, RequestId, Response};
@@ -36,6 +37,8 @@ struct Follower {
 pub(super) struct Followers {
     all: BTreeMap<FollowerKey, Follower>,
     by_log: BTreeMap<LogId, BTreeSet<FollowerKey>>,
+    /// The subscribers that wait for memory, with the bytes that their next reply needs.
+    starved: BTreeMap<FollowerKey, usize>,
 }
 
 impl Followers {
@@ -54,6 +57,7 @@ impl Followers {
 
     fn remove(&mut self, key: FollowerKey) -> Option<Follower> {
         let removed = self.all.remove(&key)?;
+        self.starved.remove(&key);
         let of_log = self.by_log.get_mut(&removed.log).expect("inserted together");
         of_log.remove(&key);
         if of_log.is_empty() {
@@ -139,6 +143,24 @@ impl ReadService {
         }
     }
 
+    #[inline]
+    pub(in crate::server) fn has_starved(&self) -> bool {
+        !self.followers.starved.is_empty()
+    }
+
+    /// Resumes the subscribers for whose next reply there is memory again.
+    pub(in crate::server) fn resume_starved<I: Io>(&mut self, at: &mut Backend<'_, I>) {
+        // A read of the disk is charged only when it ends, so none is started behind a queue.
+        for _ in 0..self.followers.starved.len() {
+            let Some((&key, &bytes)) = self.followers.starved.first_key_value() else { return };
+            if !self.queued.is_empty() || !at.clients.memory().budget().has_room_for_retry(bytes) {
+                return;
+            }
+            self.followers.starved.remove(&key);
+            self.serve_follower(at, key);
+        }
+    }
+
     /// Serves the subscribers of a log that has grown or was deleted.
     pub(super) fn serve_followers_of<I: Io>(&mut self, at: &mut Backend<'_, I>, log: LogId) {
         let followers = self.followers.by_log.get(&log);
@@ -160,12 +182,14 @@ impl ReadService {
             }
             let must_wait = follower.is_reading
                 || follower.credit_bytes <= 0
+                || self.followers.starved.contains_key(&key)
                 || !at.clients.takes_replies(conn, &self.limits);
             if must_wait || follower.next >= tail {
                 return;
             }
             let credit_bytes = usize::try_from(follower.credit_bytes).unwrap_or(usize::MAX);
-            let bytes_max = credit_bytes.min(self.limits.read_bytes_max);
+            let bytes_max =
+                at.clients.memory().budget().ration(credit_bytes.min(self.limits.read_bytes_max));
             let read = RecordRead::new(key, log, follower.next, 0, bytes_max);
             let mut read = read.for_follower().with_codecs(at.clients.codecs(conn));
             match read.visible_end(at.node.machine().logs()) {
@@ -224,8 +248,14 @@ impl ReadService {
         }
     }
 
-    fn push<I: Io>(&mut self, at: &mut Backend<'_, I>, read: RecordRead) {
-        let follower = self.followers.all.get_mut(&(read.conn, read.request));
+    /// Sends the collected records. If memory is short, they are collected again later.
+    fn push<I: Io>(&mut self, at: &mut Backend<'_, I>, mut read: RecordRead) {
+        let (key, bytes) = ((read.conn, read.request), read.block().len());
+        if !at.clients.has_memory(read.conn, bytes, &self.limits) {
+            self.followers.starved.insert(key, REPLY_COPIES * bytes);
+            return read.release_memory(at.clients.buffers());
+        }
+        let follower = self.followers.all.get_mut(&key);
         let follower = follower.expect("the caller has found the follower");
         follower.next = read.next();
         follower.credit_bytes -= read.bytes() as i64;

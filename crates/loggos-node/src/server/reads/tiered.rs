@@ -37,7 +37,8 @@ impl ReadService {
     }
 
     fn has_tier_room(&self) -> bool {
-        self.tiered.running.len() < self.limits.disk_reads_max.div_ceil(4)
+        self.tiered.running.len()
+            < self.limits.disk_reads_max.div_ceil(4).min(self.disk_reads_max())
     }
 
     fn start_tier_read<I: Io>(&mut self, at: &mut Backend<'_, I>, read: RecordRead) {

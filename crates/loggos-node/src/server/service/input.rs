@@ -61,7 +61,7 @@ impl Server {
         let may_migrate = || self.node.identity().group_count > 1 || self.node.map().is_some();
         let (admitted, limit) =
             (self.node.gate().admitted_bytes(), self.node.gate().admitted_bytes_max());
-        let rest = match self.clients.on_received(conn, bytes, may_migrate) {
+        let rest = match self.clients.on_received(io.now(), conn, bytes, may_migrate) {
             Input::Decode if self.is_contended || admitted >= limit => {
                 self.decode_out_of_turn(io, conn, bytes)
             }
@@ -231,11 +231,11 @@ impl Server {
                 }
                 Err(error) => {
                     let error = RequestError::new(ErrorCode::BadRequest, error.to_string());
-                    self.clients.refuse_garbage(io, conn, error);
+                    self.clients.refuse_input(io.now(), conn, error);
                 }
             }
         }
-        self.clients.return_decoder(conn, decoder);
+        self.clients.return_decoder(io.now(), conn, (decoder, bytes.len() - rest.len()));
         rest
     }
 

@@ -102,7 +102,8 @@ impl Server {
         match request {
             Request::Read { request, log, from, records_max, bytes_max, level, wait_ms } => {
                 let log = log.within_group();
-                let bytes_max = self.limits.read_bytes(bytes_max);
+                let bytes_max =
+                    self.clients.memory().budget().ration(self.limits.read_bytes(bytes_max));
                 let read = RecordRead::new((conn, request), log, from, records_max, bytes_max);
                 let mut read = read.with_codecs(self.clients.codecs(conn));
                 read.must_not_be_empty = wait_ms == 0 && level != ReadLevel::Local;
@@ -686,6 +687,7 @@ impl Server {
         let activity = self.activity();
         let mut status = self.node.report().status(now);
         status.limits.extend(self.key_memory.as_ref().map(|memory| memory.status()));
+        status.limits.extend(self.clients.memory().status());
         // List the default quota, which standalone gateways apply to their own clients. Usage is
         // per client, so none is reported.
         let quota = self.authorizer.options().quota;

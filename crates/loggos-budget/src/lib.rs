@@ -1,0 +1,284 @@
+//! The memory that a process holds for its clients, on all ports together.
+//!
+//! Each connection has an [`Account`], and each of its buffers a [`Charge`]. As the [`Budget`]
+//! fills, the ports respond in four steps:
+//!
+//! 1. From one half, replies shrink ([`Budget::ration`]).
+//! 2. From three quarters, stalled connections are closed, largest first ([`Budget::stalled`]).
+//!    Work that was refused resumes only below this mark. The last quarter thus stays free for new
+//!    requests, which would otherwise queue behind thousands of clients that will never read.
+//! 3. From seven eighths, large messages are refused, so that they leave room for ordinary ones.
+//! 4. At the limit, a connection gets no more than [`ALLOWANCE_BYTES`].
+//!
+//! This crate is internal, and may change in any release.
+
+#![forbid(unsafe_code)]
+
+use std::cmp::Reverse;
+use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+/// What a connection may always hold, so that small requests work while the budget is full.
+pub const ALLOWANCE_BYTES: usize = 16 * 1024;
+/// The time between two calls of [`Budget::stalled`].
+pub const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
+/// The error message for a client that is refused.
+pub const EXHAUSTED: &str = "the limit `client_memory` is reached: retry later, ask for less at a \
+                             time, or give the node more memory (`serve --memory-bytes`)";
+
+/// A message, or all that one request holds, is large above this size.
+pub const ORDINARY_BYTES_MAX: usize = 4 << 20;
+
+/// The smallest budget. It fits the largest record twice.
+const BYTES_MIN: usize = 32 << 20;
+/// A port admits one connection for each of these in the budget. That bounds what no account
+/// counts: allowances, TLS sessions and the buffers of idle connections.
+const CONNECTION_BYTES: usize = 64 * 1024;
+
+/// A shared limit. The default has no limit.
+#[derive(Clone, Debug)]
+pub struct Budget {
+    bytes_max: usize,
+    used: Arc<AtomicUsize>,
+}
+
+impl Default for Budget {
+    fn default() -> Budget {
+        Budget::of_process(u64::MAX)
+    }
+}
+
+impl Budget {
+    /// The clients' quarter of a process's memory.
+    pub fn of_process(memory_bytes: u64) -> Budget {
+        Budget { bytes_max: (memory_bytes as usize / 4).max(BYTES_MIN), used: Arc::default() }
+    }
+
+    /// False for the default.
+    pub fn has_limit(&self) -> bool {
+        self.bytes_max < usize::MAX / 4
+    }
+
+    /// The limit.
+    pub fn bytes_max(&self) -> usize {
+        self.bytes_max
+    }
+
+    /// The sum of all charges. It may exceed the limit by what cannot be refused.
+    pub fn used_bytes(&self) -> usize {
+        self.used.load(Relaxed)
+    }
+
+    /// How many connections each port may have.
+    pub fn connections_max(&self) -> usize {
+        self.bytes_max / CONNECTION_BYTES
+    }
+
+    /// Opens the account of a connection.
+    pub fn account(&self) -> Account {
+        let [held, progress, held_at_sweep] = Default::default();
+        Account(Arc::new(Holdings { budget: self.clone(), held, progress, held_at_sweep }))
+    }
+
+    fn tight_bytes(&self) -> usize {
+        self.bytes_max / 4 * 3
+    }
+
+    /// How much may be used in all, once a charge has grown to `bytes`.
+    fn limit_for(&self, bytes: usize) -> usize {
+        if bytes > ORDINARY_BYTES_MAX { self.bytes_max / 8 * 7 } else { self.bytes_max }
+    }
+
+    /// Whether replies shrink, and optional uses of memory stop.
+    pub fn is_half_used(&self) -> bool {
+        self.used_bytes() > self.bytes_max / 2
+    }
+
+    /// Whether stalled connections must be closed.
+    pub fn is_tight(&self) -> bool {
+        self.used_bytes() > self.tight_bytes()
+    }
+
+    /// Whether one more message of this size fits. The protocols permit messages that exceed a
+    /// small budget, so those are admitted while it is mostly unused.
+    pub fn has_room(&self, bytes: usize) -> bool {
+        self.used_bytes() + bytes.min(self.tight_bytes()) <= self.limit_for(bytes)
+    }
+
+    /// Like [`Budget::has_room`], for a message that has been refused before.
+    pub fn has_room_for_retry(&self, bytes: usize) -> bool {
+        !self.is_tight() && self.has_room(bytes)
+    }
+
+    /// How much of `bytes` to use, for a caller that can manage with less. Above one half, the
+    /// result shrinks with the cube of the free part, so that even hundreds of callers leave room.
+    pub fn ration(&self, bytes: usize) -> usize {
+        if !self.is_half_used() {
+            return bytes;
+        }
+        let free = self.bytes_max.saturating_sub(self.used_bytes()) as f64 / self.bytes_max as f64;
+        bytes.min(((bytes as f64 * (2.0 * free).powi(3)) as usize).max(ALLOWANCE_BYTES / 4))
+    }
+
+    /// Selects the connections to close: those that have kept the most bytes since the previous
+    /// call, until the budget would no longer be tight. Each port calls this for its own.
+    pub fn stalled<'a, T>(&self, connections: impl Iterator<Item = (T, &'a Account)>) -> Vec<T> {
+        let mut stalled = Vec::from_iter(
+            connections
+                .map(|(connection, account)| (connection, account.take_stalled_bytes()))
+                .filter(|(_, bytes)| *bytes > ALLOWANCE_BYTES),
+        );
+        stalled.sort_by_key(|(_, bytes)| Reverse(*bytes));
+        let excess = self.used_bytes().saturating_sub(self.tight_bytes());
+        let select = |excess: &mut usize, (connection, bytes)| {
+            let is_needed = *excess > 0;
+            *excess = excess.saturating_sub(bytes);
+            is_needed.then_some(connection)
+        };
+        stalled.into_iter().scan(excess, select).collect()
+    }
+}
+
+/// The memory of one connection.
+#[derive(Clone, Debug)]
+pub struct Account(Arc<Holdings>);
+
+#[derive(Debug)]
+struct Holdings {
+    budget: Budget,
+    held: AtomicUsize,
+    /// The bytes that were released or received since the last sweep.
+    progress: AtomicUsize,
+    held_at_sweep: AtomicUsize,
+}
+
+impl Account {
+    /// The budget that the charges count against.
+    pub fn budget(&self) -> &Budget {
+        &self.0.budget
+    }
+
+    /// Counts memory that cannot be refused.
+    pub fn charge(&self, bytes: usize) -> Charge {
+        let mut charge = Charge { account: self.clone(), bytes: 0 };
+        charge.resize(bytes);
+        charge
+    }
+
+    /// Counts one message, unless there is [no room](Budget::has_room) for it.
+    pub fn try_charge(&self, bytes: usize) -> Option<Charge> {
+        (self.is_allowed(bytes) || self.budget().has_room(bytes)).then(|| self.charge(bytes))
+    }
+
+    /// Records that the client has moved this many bytes, although it holds as much as before.
+    pub fn note_progress(&self, bytes: usize) {
+        self.0.progress.fetch_add(bytes, Relaxed);
+    }
+
+    fn is_allowed(&self, more: usize) -> bool {
+        self.0.held.load(Relaxed) + more <= ALLOWANCE_BYTES
+    }
+
+    /// A busy client always holds some memory too, but it turns that memory over.
+    fn take_stalled_bytes(&self) -> usize {
+        let Holdings { held, progress, held_at_sweep, .. } = &*self.0;
+        held_at_sweep.swap(held.load(Relaxed), Relaxed).saturating_sub(progress.swap(0, Relaxed))
+    }
+}
+
+/// Bytes that return to their budget when this is dropped.
+#[derive(Debug)]
+pub struct Charge {
+    account: Account,
+    bytes: usize,
+}
+
+impl Charge {
+    /// The account that is charged.
+    pub fn account(&self) -> &Account {
+        &self.account
+    }
+
+    /// The size of the charge.
+    pub fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// Sets the size, whatever the limit is.
+    pub fn resize(&mut self, bytes: usize) {
+        let Holdings { budget, held, .. } = &*self.account.0;
+        let before = std::mem::replace(&mut self.bytes, bytes);
+        if bytes != before {
+            for counter in [held, &budget.used] {
+                counter.fetch_add(bytes.wrapping_sub(before), Relaxed);
+            }
+            self.account.note_progress(before.saturating_sub(bytes));
+        }
+    }
+
+    /// Adds `bytes` if they are within the limit, and returns whether it did.
+    #[must_use]
+    pub fn try_grow(&mut self, bytes: usize) -> bool {
+        let budget = self.account.budget();
+        let fits = self.account.is_allowed(bytes)
+            || budget.used_bytes() + bytes <= budget.limit_for(self.bytes + bytes);
+        if fits {
+            self.resize(self.bytes + bytes);
+        }
+        fits
+    }
+}
+
+impl Drop for Charge {
+    fn drop(&mut self) {
+        self.resize(0);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MIB: usize = 1 << 20;
+
+    #[test]
+    fn a_full_budget_admits_only_small_messages() {
+        let budget = Budget::of_process(400 << 20);
+        let (greedy, modest) = (budget.account(), budget.account());
+        let mut held = greedy.charge(50 * MIB);
+        assert_eq!(budget.ration(MIB), MIB);
+        assert!(held.try_grow(25 * MIB) && budget.has_room_for_retry(MIB));
+        assert_eq!(budget.ration(MIB), MIB / 8);
+        assert!(held.try_grow(12 * MIB) && !held.try_grow(MIB) && !budget.has_room(5 * MIB));
+        assert!(budget.has_room(4 * MIB) && !budget.has_room_for_retry(1));
+        held.resize(100 * MIB);
+        assert!(modest.try_charge(MIB).is_none());
+        let small = modest.try_charge(ALLOWANCE_BYTES);
+        assert!(small.is_some() && modest.try_charge(1).is_none());
+        drop((held, small));
+        assert_eq!(budget.used_bytes(), 0);
+    }
+
+    #[test]
+    fn one_message_may_exceed_the_budget_but_nothing_grows_beyond_it() {
+        let account = Budget::of_process(0).account();
+        assert!(!account.charge(0).try_grow(BYTES_MIN + 1));
+        let oversized = account.try_charge(2 * BYTES_MIN);
+        assert!(oversized.is_some() && account.try_charge(2 * BYTES_MIN).is_none());
+    }
+
+    #[test]
+    fn the_largest_stalled_connections_are_selected_and_busy_ones_are_not() {
+        let budget = Budget::of_process(400 << 20);
+        let accounts = [(); 4].map(|()| budget.account());
+        let stalled = || budget.stalled(accounts.iter().enumerate());
+        let mut held = [0, 1, 2, 3].map(|at| accounts[at].charge([5, 50, 15, 25][at] * MIB));
+        assert_eq!(stalled(), [], "nobody has held memory for a whole interval");
+        held[1] = accounts[1].charge(60 * MIB);
+        assert_eq!(stalled(), [3, 2]);
+        held[1].resize(30 * MIB);
+        assert_eq!(stalled(), [], "there is room");
+    }
+}

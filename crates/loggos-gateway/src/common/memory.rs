@@ -1,0 +1,97 @@
+//! Charges requests and the pieces of streams to the memory budget of the process.
+//!
+//! Every charge belongs to its connection's account, so that `serving/server.rs` can close the
+//! stalled connections that hold the most.
+
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use axum::http::Extensions;
+use bytes::Bytes;
+use loggos_budget::{Account, Budget, Charge, EXHAUSTED};
+use tokio::time::sleep;
+
+use crate::common::error::ApiError;
+use crate::common::limits::READ_BYTES_MAX;
+
+/// A body is held as received, as parsed, and as encoded for the node.
+const BODY_COPIES: usize = 3;
+/// How often a stream that was refused checks whether there is memory again.
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
+
+pub(crate) fn exhausted() -> ApiError {
+    ApiError::overloaded(EXHAUSTED)
+}
+
+/// The memory of one request. It is released when the last clone is dropped.
+#[derive(Clone, Debug)]
+pub(crate) struct RequestMemory {
+    account: Account,
+    held: Arc<Mutex<Charge>>,
+}
+
+impl RequestMemory {
+    pub(crate) fn new(account: &Account) -> RequestMemory {
+        RequestMemory { account: account.clone(), held: Arc::new(Mutex::new(account.charge(0))) }
+    }
+
+    /// The memory that the server has attached to a request.
+    pub(crate) fn of(request: &Extensions) -> RequestMemory {
+        request.get().cloned().unwrap_or_else(|| RequestMemory::new(&Budget::default().account()))
+    }
+
+    pub(crate) fn account(&self) -> &Account {
+        &self.account
+    }
+
+    /// How many bytes of records to read at a time.
+    pub(crate) fn read_bytes(&self) -> u32 {
+        self.account.budget().ration(READ_BYTES_MAX as usize) as u32
+    }
+
+    /// Counts `bytes` until the request ends.
+    pub(crate) fn hold(&self, bytes: usize) -> Result<(), ApiError> {
+        let mut held = self.held.lock().unwrap_or_else(PoisonError::into_inner);
+        held.try_grow(bytes).then_some(()).ok_or_else(exhausted)
+    }
+
+    /// Counts a part of the request's body, with the copies that will be made of it.
+    pub(crate) fn hold_body(&self, bytes: usize) -> Result<(), ApiError> {
+        self.account.note_progress(BODY_COPIES * bytes);
+        self.hold(BODY_COPIES * bytes)
+    }
+
+    /// Counts one message until the result is dropped.
+    pub(crate) fn charge(&self, bytes: usize) -> Result<Charge, ApiError> {
+        self.account.try_charge(bytes).ok_or_else(exhausted)
+    }
+
+    /// Counts a piece of a stream until it has been sent.
+    pub(crate) fn charge_piece(&self, bytes: Bytes) -> Result<Bytes, ApiError> {
+        Ok(keep_with(self.charge(bytes.len())?, bytes))
+    }
+
+    /// Waits until a piece of this size, which has been refused, is worth another try.
+    pub(crate) async fn wait_for_room(self, bytes: usize) {
+        sleep(RETRY_INTERVAL).await;
+        while !self.account.budget().has_room_for_retry(bytes) {
+            sleep(RETRY_INTERVAL).await;
+        }
+    }
+}
+
+/// Returns bytes that keep `guard` alive. The HTTP library may hold them long after their body.
+pub(crate) fn keep_with(guard: impl Send + 'static, bytes: Bytes) -> Bytes {
+    struct Kept<G> {
+        bytes: Bytes,
+        _guard: G,
+    }
+
+    impl<G> AsRef<[u8]> for Kept<G> {
+        fn as_ref(&self) -> &[u8] {
+            &self.bytes
+        }
+    }
+
+    Bytes::from_owner(Kept { bytes, _guard: guard })
+}
