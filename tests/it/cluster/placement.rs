@@ -1,6 +1,6 @@
 //! Placement with real processes: hosts join, are drained and are lost while clients append.
 
-use std::net::{TcpListener, TcpStream};
+use std::net::TcpListener;
 use std::time::Duration;
 
 use loggos_client::blocking::Client;
@@ -182,9 +182,11 @@ fn groups_exchange_mail_at_every_step_of_a_root_token_rotation() {
         for index in 0..3 {
             cluster.kill_node(index);
             write(&tokens);
+            // The port is no sign, because the ring of the killed process may still listen on it.
+            let starts = |cluster: &Cluster| cluster.nodes[index].log().matches("serving").count();
+            let before = starts(&cluster);
             cluster.start_node(index);
-            let address = &cluster.nodes[index].address;
-            wait_for("it has read its tokens", || TcpStream::connect(address).ok());
+            wait_for("it has read its tokens", || (starts(&cluster) > before).then_some(()));
             write(of_clients);
             let name = format!("token-{}-{index}", tokens.len());
             wait_for("every group has the token", || {
