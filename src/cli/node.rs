@@ -1,5 +1,6 @@
 //! The commands that run on a host or work on its data directory.
 
+mod allocator;
 pub(crate) mod backend;
 pub(crate) mod bootstrap;
 pub(crate) mod dev;

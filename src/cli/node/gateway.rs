@@ -57,6 +57,7 @@ impl Gateways {
 pub(crate) fn run(args: &GatewayArgs) -> Result<(), CliError> {
     let cannot = |error| CliError::failed(format!("cannot watch for signals: {error}"));
     let mut signals = Signals::new([SIGHUP, SIGINT, SIGTERM]).map_err(cannot)?;
+    super::allocator::fit_into(None);
     let files = args.credentials.tls_files()?;
     let serves_https = files.as_ref().is_some_and(|files| files.own.is_some());
     if args.tls_verify_clients && !serves_https {

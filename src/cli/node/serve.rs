@@ -174,6 +174,7 @@ pub(crate) fn run(
     if owner_guard.is_some() {
         warn!("running as root in another user's directory: new files are root's until it stops");
     }
+    super::allocator::fit_into(options.memory_bytes);
     let lock = lock_data_dir(&options.data).map_err(CliError::usage)?;
     let identity = DataDir::open(&mut storage).map_err(|error| unusable(options, &error))?;
     let map = DataDir::open_map(&mut storage, &identity);
