@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use loggos_base::records::Codecs;
 use loggos_base::{Ballot, GroupId, IdMap, Instant, LogId, Position, Quota};
-use loggos_budget::{ALLOWANCE_BYTES, Budget, EXHAUSTED};
+use loggos_budget::{ALLOWANCE_BYTES, Budget, Charge, EXHAUSTED};
 use loggos_io::{CloseReason, ConnId, Io, MIGRATION_BYTES_MAX, Net, SendPart};
 use tracing::{debug, warn};
 
@@ -132,9 +132,12 @@ struct Client {
     bulk_at: Instant,
     /// Whether the connection is listed in [`Clients::dirty`].
     is_dirty: bool,
-    /// Whether the connection has an entry in [`Clients::memory`].
+    /// `None` until the connection first exceeds its allowance.
+    charge: Option<Charge>,
+    /// Whether it exceeds its allowance now.
     is_charged: bool,
-    /// Whether this is the pipe of a gateway in this process, which limits its own clients.
+    /// Whether this is the pipe of a gateway in this process, which limits its own clients. It is
+    /// never closed for want of memory.
     is_gateway: bool,
 }
 
@@ -164,6 +167,7 @@ impl Client {
             has_uploaded: false,
             bulk_at: now,
             is_dirty: false,
+            charge: None,
             is_charged: false,
             is_gateway: from.port() == 0,
         }
@@ -180,14 +184,14 @@ impl Client {
 
     /// Charges the connection's buffers. Returns false if they have grown beyond the budget.
     #[inline]
-    fn settle(&mut self, conn: ConnId, memory: &mut ClientMemory, decoded_bytes: usize) -> bool {
+    fn settle(&mut self, memory: &ClientMemory, decoded_bytes: usize) -> bool {
         let upload = self.decoder.as_ref().map_or(0, |decoder| decoder.buffered_bytes());
         let bytes = REPLY_COPIES * self.queue.queued_bytes() + self.backlog.len() + upload;
         if !self.is_charged && bytes <= ALLOWANCE_BYTES {
             return true;
         }
         self.is_charged = bytes > ALLOWANCE_BYTES;
-        memory.update(conn, Holding { bytes, is_gateway: self.is_gateway, decoded_bytes })
+        memory.update(&mut self.charge, Holding { bytes, decoded_bytes }) || self.is_gateway
     }
 
     #[inline]
@@ -258,8 +262,16 @@ impl Clients {
         &self.memory
     }
 
-    pub(super) fn memory_mut(&mut self) -> &mut ClientMemory {
-        &mut self.memory
+    pub(super) fn set_budget(&mut self, budget: Budget) {
+        self.memory = ClientMemory::new(budget);
+    }
+
+    /// The stalled clients to close, if it is time to look for them.
+    pub(super) fn find_stalled(&mut self, now: Instant) -> Option<Vec<ConnId>> {
+        let clients = self.conns.iter().filter(|(_, client)| !client.is_gateway);
+        let accounts =
+            clients.filter_map(|(conn, of)| Some((*conn, of.charge.as_ref()?.account())));
+        self.memory.sweep(now, accounts)
     }
 
     pub(super) fn admission(&self) -> &Admission {
@@ -500,7 +512,7 @@ impl Clients {
         }
         (client.decoder, client.backlog) = (Some(Box::default()), Vec::new());
         client.backlog_decoded = 0;
-        client.settle(conn, &mut self.memory, 0);
+        client.settle(&self.memory, 0);
         self.note_upload(conn, false);
         self.refuse_input(now, conn, RequestError::new(ErrorCode::Overloaded, EXHAUSTED));
     }
@@ -521,7 +533,7 @@ impl Clients {
         let Some(client) = self.conns.get_mut(&conn) else { return Input::Done };
         if !client.backlog.is_empty() {
             client.backlog.extend_from_slice(bytes);
-            if !client.settle(conn, &mut self.memory, 0) {
+            if !client.settle(&self.memory, 0) {
                 self.shed_input(now, conn);
             }
             return Input::Done;
@@ -600,7 +612,7 @@ impl Clients {
     ) {
         let Some(client) = self.conns.get_mut(&conn) else { return };
         let is_uploading = client.decoder.insert(decoder).is_inside_huge_frame();
-        let fits = client.settle(conn, &mut self.memory, bytes);
+        let fits = client.settle(&self.memory, bytes);
         if is_uploading || !self.huge_uploads.is_empty() {
             client.has_uploaded = true;
             self.note_upload(conn, is_uploading);
@@ -650,7 +662,7 @@ impl Clients {
         if !std::mem::replace(&mut client.is_paused, true) {
             Net::pause(io, conn);
         }
-        if !client.settle(conn, &mut self.memory, 0) {
+        if !client.settle(&self.memory, 0) {
             self.shed_input(io.now(), conn);
         }
     }
@@ -682,7 +694,7 @@ impl Clients {
             }
         }
         client.backlog = backlog;
-        client.settle(conn, &mut self.memory, 0);
+        client.settle(&self.memory, 0);
         client.is_paused
     }
 
@@ -731,7 +743,7 @@ impl Clients {
             let Client { encoder, queue, .. } = client;
             queue.encode(|out| encode_response(response, group, encoder, out));
             if queue.queued_bytes() > ALLOWANCE_BYTES {
-                client.settle(conn, &mut self.memory, 0);
+                client.settle(&self.memory, 0);
             }
             client.mark_dirty(conn, &mut self.dirty);
         }
@@ -745,7 +757,7 @@ impl Clients {
             && let Some(client) = self.conns.get_mut(&conn)
         {
             client.queue.push_bytes(read.into_frame(tail, self.group, &mut client.encoder));
-            client.settle(conn, &mut self.memory, 0);
+            client.settle(&self.memory, 0);
             client.mark_dirty(conn, &mut self.dirty);
         } else {
             self.respond(conn, &read.response(tail));
@@ -812,7 +824,7 @@ impl Clients {
         }
         client.queue.on_sent(parts);
         if client.is_charged {
-            client.settle(conn, &mut self.memory, 0);
+            client.settle(&self.memory, 0);
         }
         client.mark_dirty(conn, &mut self.dirty);
         Ok(())
@@ -864,7 +876,6 @@ impl Clients {
     pub(super) fn remove(&mut self, conn: ConnId) -> Option<SocketAddr> {
         let client = self.conns.remove(&conn)?;
         self.note_upload(conn, false);
-        self.memory.remove(conn);
         self.admission.remove(client.handshake_deadline, conn, client.principal.is_some());
         client.principal.into_iter().for_each(|of| self.accounts.disconnect(of, conn));
         Some(client.from)

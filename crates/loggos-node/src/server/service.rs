@@ -25,7 +25,6 @@ use tracing::{debug, info};
 use super::accounts::Principal;
 use super::authorizer::Authorizer;
 use super::backups::Listing;
-use super::client_memory::ClientMemory;
 use super::clients::Clients;
 use super::cuts::Cuts;
 use super::keys::{KeyService, Replica};
@@ -174,7 +173,7 @@ impl Server {
     /// The same server, whose clients share `budget` with those of other groups and ports.
     pub fn with_client_memory(mut self, budget: Budget) -> Server {
         self.reads.set_budget(&budget, self.node.identity().group_count);
-        *self.clients.memory_mut() = ClientMemory::new(budget);
+        self.clients.set_budget(budget);
         self
     }
 
@@ -447,7 +446,7 @@ impl Server {
     /// Other threads free memory without waking this one, so that may take [`SLEEP_MAX`].
     #[cold]
     fn tend_memory<I: Io>(&mut self, io: &mut I) {
-        if let Some(stalled) = self.clients.memory_mut().sweep(io.now()) {
+        if let Some(stalled) = self.clients.find_stalled(io.now()) {
             self.limit_caches();
             for conn in stalled {
                 let why = "it has stalled, and holds the most of the limit `client_memory`";
@@ -474,7 +473,7 @@ impl Server {
         if self.has_deadlines {
             self.tend_handshakes(io);
         }
-        if self.clients.memory().has_charges() || self.reads.has_starved() {
+        if self.clients.memory().budget().is_half_used() || self.reads.has_starved() {
             self.tend_memory(io);
         }
         self.node.load().set_client_count(self.clients.admission().clients());

@@ -61,7 +61,7 @@ impl Consumer {
         })
     }
 
-    fn find(&mut self) -> Result<String, i16> {
+    pub(super) fn find(&mut self) -> Result<String, i16> {
         let mut response = self.call(10, 0, |_| {});
         checked(&mut response)?;
         let (_id, host, port) = (response.i32(), response.string(), response.i32());
