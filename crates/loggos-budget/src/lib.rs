@@ -61,7 +61,7 @@ impl Budget {
         self.bytes_max < usize::MAX / 4
     }
 
-    /// The limit.
+    /// How much all charges together may take.
     pub fn bytes_max(&self) -> usize {
         self.bytes_max
     }

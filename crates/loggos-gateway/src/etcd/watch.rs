@@ -66,7 +66,7 @@ struct Watches {
     progress_wanted: (usize, Revision),
     progress_ticks: Interval,
     is_tick_due: bool,
-    /// The memory of `queued` and of the pages being read, while the client has yet to ask for more.
+    /// The memory of `queued` and of the pages being read, until the client asks for more.
     unread: Charge,
 }
 

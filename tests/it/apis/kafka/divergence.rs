@@ -97,7 +97,7 @@ fn a_restore_ends_the_epoch_and_the_memberships_of_its_backup() {
     seen.assert_diverged(&brokers[0], 10, 25);
     member.kafka = Consumer::at_coordinator(&brokers, "g").0.kafka;
     assert_eq!(member.commit("t", 20, ""), Err(Code::UnknownMemberId.into()));
-    // Like aiokafka after it has left its group, and like KafkaJS, which first finds the coordinator.
+    // Like aiokafka after it has left its group, and like KafkaJS after its FindCoordinator.
     let mut outsider = Consumer::new(Kafka::connect(&brokers[0]), "g");
     outsider.find().unwrap();
     assert_eq!(outsider.commit("t", 20, ""), Err(Code::UnknownMemberId.into()));
