@@ -611,7 +611,16 @@ impl Clients {
         (decoder, bytes): (Box<FrameDecoder>, usize),
     ) {
         let Some(client) = self.conns.get_mut(&conn) else { return };
-        let is_uploading = client.decoder.insert(decoder).is_inside_huge_frame();
+        let is_inside_frame = client.decoder.insert(decoder).is_inside_frame();
+        if is_inside_frame || client.is_charged || !self.huge_uploads.is_empty() {
+            self.track_upload(now, conn, bytes);
+        }
+    }
+
+    #[inline(never)]
+    fn track_upload(&mut self, now: Instant, conn: ConnId, bytes: usize) {
+        let client = self.conns.get_mut(&conn).expect("the caller has checked the connection");
+        let is_uploading = client.decoder.as_ref().is_some_and(|of| of.is_inside_huge_frame());
         let fits = client.settle(&self.memory, bytes);
         if is_uploading || !self.huge_uploads.is_empty() {
             client.has_uploaded = true;
@@ -742,7 +751,7 @@ impl Clients {
         if let Some(client) = self.conns.get_mut(&conn) {
             let Client { encoder, queue, .. } = client;
             queue.encode(|out| encode_response(response, group, encoder, out));
-            if queue.queued_bytes() > ALLOWANCE_BYTES {
+            if queue.queued_bytes() > ALLOWANCE_BYTES / REPLY_COPIES {
                 client.settle(&self.memory, 0);
             }
             client.mark_dirty(conn, &mut self.dirty);
