@@ -103,6 +103,10 @@ impl Watches {
 
     /// The next response; `None` when there can be no further one.
     async fn next(&mut self) -> Result<Option<WatchResponse>, EtcdError> {
+        if let Some(next) = self.queued.pop_front() {
+            self.unread.resize(self.unread.bytes() - next.encoded_len());
+            return Ok(Some(next));
+        }
         self.unread.resize(0);
         loop {
             while self.queued.is_empty()
