@@ -112,6 +112,28 @@ fn a_restore_ends_the_epoch_and_the_memberships_of_its_backup() {
 }
 
 #[test]
+fn an_old_position_is_refused_while_a_group_without_offsets_rejoins() {
+    let (cluster, brokers) = start(1, &[]);
+    let (mut member, _) = Consumer::at_coordinator(&brokers, "g");
+    member.kafka.create_topic("t", 1);
+    assert_eq!(produce_at_leader(&brokers, &records(10)), Ok(0));
+    member.join().unwrap();
+    let folder = scratch_dir();
+    cluster.command(&format!("backup --to {}/set", folder.path().display())).unwrap();
+
+    let (restored, brokers) = start(1, &[]);
+    restored.command(&format!("restore --from {}/set", folder.path().display())).unwrap();
+    assert_eq!(produce_at_leader(&brokers, &records(15)), Ok(10));
+    let (mut member, _) = Consumer::at_coordinator(&brokers, "g");
+    let mut producer = Consumer::new(Kafka::connect(&brokers[0]), "g");
+    assert_eq!(producer.commit("t", 20, ""), Err(Code::UnknownMemberId.into()));
+    member.join().unwrap();
+    assert_eq!(producer.commit("t", 20, ""), Err(Code::UnknownMemberId.into()));
+    assert_eq!(member.fetch("t"), Ok((-1, String::new())));
+    assert_eq!(producer.commit("t", 20, ""), Ok(()));
+}
+
+#[test]
 fn a_recovery_ends_the_epoch_and_moves_offsets_back() {
     let (mut cluster, brokers) = start(2, &[]);
     Kafka::connect(&brokers[0]).create_topic("t", 1);
