@@ -6,6 +6,8 @@ use std::hash::{BuildHasher, RandomState};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use crate::error::Code;
+
 /// Beyond this, a gateway forgets them all, as it does when it restarts.
 const POSITIONS_MAX: usize = 256 * 1024;
 
@@ -13,17 +15,31 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
+/// What a group has last replied to a connection's member.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Membership {
+    Joined,
+    Unknown,
+}
+
 /// The history of one connection.
 #[derive(Debug, Default)]
 pub(crate) struct GroupHistory {
-    unknown_in: Mutex<Option<String>>,
+    last_reply: Mutex<Option<(String, Membership)>>,
     has_inspected: AtomicBool,
 }
 
 impl GroupHistory {
-    /// Called when a group does not know the connection's member.
-    pub(crate) fn note_unknown_member(&self, group: &str) {
-        *lock(&self.unknown_in) = Some(group.to_owned());
+    /// Called with the result of a member's request.
+    pub(crate) fn note_reply(&self, group: &str, code: Code) {
+        let membership = match code {
+            Code::None => Membership::Joined,
+            Code::UnknownMemberId => Membership::Unknown,
+            _ => return,
+        };
+        if self.membership(group) != Some(membership) {
+            *lock(&self.last_reply) = Some((group.to_owned(), membership));
+        }
     }
 
     /// Called when the connection reads a group's offsets or state, as tools do before they commit.
@@ -31,8 +47,8 @@ impl GroupHistory {
         self.has_inspected.store(true, Ordering::Relaxed);
     }
 
-    pub(crate) fn was_unknown_in(&self, group: &str) -> bool {
-        lock(&self.unknown_in).as_deref() == Some(group)
+    pub(crate) fn membership(&self, group: &str) -> Option<Membership> {
+        lock(&self.last_reply).as_ref().filter(|(of, _)| of == group).map(|(_, reply)| *reply)
     }
 
     pub(crate) fn has_inspected(&self) -> bool {
@@ -43,7 +59,7 @@ impl GroupHistory {
 /// What a gateway has seen of a group's position in a partition that has diverged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Standing {
-    /// A consumer has asked for the committed offset, so it resumes from there.
+    /// A member has asked for the committed offset, so it resumes from there.
     Resumed,
     /// An old position has been refused.
     Refused,

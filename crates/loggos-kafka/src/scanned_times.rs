@@ -25,6 +25,13 @@ impl ScannedTimes {
         ranges.insert((log, offsets.start), (offsets.end, highest_ms));
     }
 
+    /// The highest timestamp in the scanned ranges that start within `offsets`.
+    pub(crate) fn highest_ms(&self, log: LogId, offsets: Range<u64>) -> Option<i64> {
+        let ranges = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let later = ranges.range((log, offsets.start)..);
+        later.take_while(|(key, _)| **key < (log, offsets.end)).map(|(_, range)| range.1).max()
+    }
+
     /// The first offset from `offset` on that may have a timestamp of at least `least_ms`.
     pub(crate) fn skip(&self, log: LogId, mut offset: u64, least_ms: i64) -> u64 {
         let ranges = self.0.lock().unwrap_or_else(PoisonError::into_inner);
@@ -51,5 +58,7 @@ mod tests {
         let skip = |(log, offset, least_ms)| scanned.skip(LogId(log), offset, least_ms);
         let searches = [(1, 0, 5), (1, 3, 9), (1, 0, 10), (1, 31, 10), (2, 0, 10)];
         assert_eq!(searches.map(skip), [0, 10, 30, 31, 0]);
+        let highest = [0..10, 0..40, 15..40, 36..99].map(|of| scanned.highest_ms(LogId(1), of));
+        assert_eq!(highest, [Some(5), Some(9), Some(7), None]);
     }
 }

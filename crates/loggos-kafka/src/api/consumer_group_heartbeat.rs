@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::call::Call;
-use super::group_requests::{refresh_topics, shard};
+use super::group_requests::{code_of, refresh_topics, shard};
 use super::group_settings;
 use super::visible_topics::{VisibleTopics, compile_pattern};
 use crate::caller::Caller;
@@ -60,7 +60,9 @@ impl ConsumerGroupHeartbeat {
             owned,
             catalog: Arc::new(VisibleTopics::new(caller)),
         };
-        shard.consumer_heartbeat(&group, request).await.map_err(explain)
+        let result = shard.consumer_heartbeat(&group, request).await;
+        caller.group_history.note_reply(&group, code_of(&result));
+        result.map_err(explain)
     }
 }
 

@@ -50,11 +50,9 @@ pub(super) fn code_of<T>(result: &Result<T, Code>) -> Code {
     *result.as_ref().err().unwrap_or(&Code::None)
 }
 
-/// Like [`code_of`], for a member's request. Notes if its group does not know the member.
+/// Like [`code_of`], for a member's request. Notes whether its group knows the member.
 pub(super) fn code_for_member<T>(caller: &Caller, group: &str, result: &Result<T, Code>) -> Code {
-    if code_of(result) == Code::UnknownMemberId {
-        caller.group_history.note_unknown_member(group);
-    }
+    caller.group_history.note_reply(group, code_of(result));
     code_of(result)
 }
 

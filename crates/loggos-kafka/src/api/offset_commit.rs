@@ -7,7 +7,7 @@ use super::group_requests::{
 use super::outdated_offsets;
 use crate::caller::Caller;
 use crate::error::Code;
-use crate::groups::{Claim, METADATA_BYTES_MAX, Offset, OffsetsByTopic};
+use crate::groups::{Claim, METADATA_BYTES_MAX, Offset, OffsetsByTopic, Partitions};
 use crate::wire::{Decoded, Reader, Writer};
 
 pub(super) struct OffsetCommit {
@@ -67,6 +67,20 @@ impl CommittedTopics {
         Ok(accepted)
     }
 
+    /// Rejects the offsets in `outdated` partitions, and removes them from the `accepted` ones.
+    fn reject(&mut self, outdated: &Partitions, accepted: &mut OffsetsByTopic) {
+        for (name, partitions) in &mut self.0 {
+            let Some((indexes, topic)) = outdated.get(name).zip(accepted.get_mut(name)) else {
+                continue;
+            };
+            for partition in partitions.iter_mut().filter(|it| indexes.contains(&it.index)) {
+                partition.rejection = Some(Code::UnknownMemberId);
+                topic.partitions.remove(&partition.index);
+            }
+        }
+        accepted.retain(|_, topic| !topic.partitions.is_empty());
+    }
+
     /// Writes each partition's result. `code` is that of the accepted ones.
     pub(super) fn write(self, code: Code, out: &mut Writer) {
         out.structs(self.0, |out, (name, partitions)| {
@@ -82,8 +96,11 @@ impl CommittedTopics {
 impl OffsetCommit {
     async fn commit(&mut self, caller: &Caller) -> Result<(), Code> {
         let shard = shard(caller, &self.group)?;
-        let offsets = self.topics.accept(caller).await?;
-        outdated_offsets::check(caller, (shard, &self.group), &self.claim, &offsets).await?;
+        let mut offsets = self.topics.accept(caller).await?;
+        let outdated =
+            outdated_offsets::find(caller, (shard, &self.group), &self.claim, &offsets).await?;
+        // An old position in a quiet partition must not block the commits of the busy ones.
+        self.topics.reject(&outdated, &mut offsets);
         shard.commit(&self.group, self.claim.clone(), offsets).await
     }
 }

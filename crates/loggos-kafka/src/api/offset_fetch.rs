@@ -65,13 +65,23 @@ impl Query {
         };
         refresh_topics(caller).await?;
         caller.group_history.note_inspection();
-        // Tools that monitor groups ask for all offsets instead of naming partitions.
         self.wanted.iter().for_each(|named| note_resumption(caller, &self.group, named));
         let mut visible = OffsetsByTopic::new();
         for (name, mut offsets) in stored {
             let topic = caller.app.topics.cached(&name);
             offsets.partitions.retain(|index, _| caller.sees(&log_name(&name, *index)));
-            if topic.is_some_and(|it| it.id == offsets.topic_id) && !offsets.partitions.is_empty() {
+            if let Some(topic) = topic.filter(|it| it.id == offsets.topic_id)
+                && !offsets.partitions.is_empty()
+            {
+                // Sarama repeats this epoch in all its commits, where an old one would be refused.
+                for (index, old) in &mut offsets.partitions {
+                    let end = topic.diverges_at(*index, old.leader_epoch);
+                    if topic.leader_epoch_min() > 0
+                        && end.is_some_and(|end| old.offset <= end as i64)
+                    {
+                        old.leader_epoch = -1;
+                    }
+                }
                 visible.insert(name, offsets);
             }
         }

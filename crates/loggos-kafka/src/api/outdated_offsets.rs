@@ -1,99 +1,152 @@
-//! Refuses the positions that a consumer has reached before a restore or a recovery.
+//! Finds the positions that a consumer has reached before a restore or a recovery.
 //!
-//! A member's commit is refused by its group, which has removed the member. But aiokafka also
-//! commits without a member id or a leader epoch: in transactions, and once it has left its group.
-//! Such a commit looks like a tool's, so it is judged by what clients have asked before.
+//! A member's commit is refused by its group, which has removed the member. But a consumer may
+//! rejoin before it commits, or never have been a member. An old leader epoch, or an offset beyond
+//! the tail, then proves that the position is outdated.
+//!
+//! aiokafka also commits without a member id or an epoch: in transactions, and once it has left its
+//! group. Such a commit looks like a tool's, so it is judged by what clients have asked before.
 
+use super::list_offsets::{LATEST, find_all};
 use crate::caller::Caller;
 use crate::error::Code;
-use crate::group_history::Standing;
+use crate::group_history::{Membership, Standing};
 use crate::groups::{Claim, OffsetsByTopic, Partitions, Shard, State};
+use crate::isolation::Isolation;
 
-/// Fails if the commit comes from a consumer that has outlived a restore or a recovery.
-pub(super) async fn check(
+/// An offset beyond the end that a restore or a recovery has left, without the epoch that would
+/// show that it was read afterwards.
+struct Doubtful<'a> {
+    topic: &'a str,
+    index: i32,
+    offset: i64,
+    end: i64,
+    has_old_epoch: bool,
+}
+
+/// The partitions whose offsets come from a consumer that has outlived a restore or a recovery.
+pub(super) async fn find(
     caller: &Caller,
     (shard, group): (&Shard, &str),
     claim: &Claim,
     offsets: &OffsetsByTopic,
-) -> Result<(), Code> {
-    if claim.generation >= 0 {
-        return Ok(());
+) -> Result<Partitions, Code> {
+    let doubtful = beyond_divergence(caller, offsets);
+    if doubtful.is_empty() {
+        return Ok(Partitions::new());
     }
-    let (history, doubtful) = (&caller.group_history, beyond_divergence(caller, offsets));
-    let is_outdated = !doubtful.is_empty()
-        && (history.was_unknown_in(group)
-            || (!history.has_inspected()
-                && awaits_its_members(caller, shard, group, doubtful).await?));
-    if is_outdated {
+    let (history, is_member) = (&caller.group_history, claim.generation >= 0);
+    let was_removed = !is_member && history.membership(group) == Some(Membership::Unknown);
+    let (mut outdated, mut unproven): (Vec<_>, Vec<_>) =
+        doubtful.into_iter().partition(|it| was_removed || it.has_old_epoch);
+
+    // Once the group has passed the old end, its consumers are taken to read the new records.
+    let stored = shard.fetch(group, Some(partitions_of(&unproven))).await?;
+    unproven.retain(|it| {
+        let old = stored.get(it.topic).and_then(|of_topic| of_topic.partitions.get(&it.index));
+        old.is_none_or(|old| old.offset <= it.end)
+    });
+    if !unproven.is_empty() && !is_member && !history.has_inspected() {
+        let state = state_if_it_had_members(shard, group).await?;
+        let awaits = |it: &mut Doubtful<'_>| {
+            state.is_some_and(|state| awaits_a_member(caller, (group, state), it))
+        };
+        outdated.extend(unproven.extract_if(.., awaits));
+    }
+    outdated.extend(beyond_tail(caller, unproven).await?);
+    if !outdated.is_empty() {
         tracing::warn!(
             group,
             "refused an offset that may have been read before a restore or a recovery; restart the \
              consumer, or set the offset with `loggos kafka seek`"
         );
-        return Err(Code::UnknownMemberId);
     }
-    Ok(())
+    Ok(partitions_of(&outdated))
 }
 
-/// Notes that a consumer has asked where to resume in these partitions.
+/// Notes that a member has asked where to resume. Others who ask may only be monitoring the group.
 pub(super) fn note_resumption(caller: &Caller, group: &str, partitions: &Partitions) {
-    for (name, indexes) in partitions.iter().filter(|(name, _)| end_of(caller, name, 0).is_some()) {
-        for index in indexes {
-            caller.app.standings.set((group, name, *index), Standing::Resumed);
-        }
+    if caller.group_history.membership(group) != Some(Membership::Joined) {
+        return;
     }
-}
-
-/// Where a restore or a recovery has left a partition's end.
-fn end_of(caller: &Caller, topic: &str, index: i32) -> Option<i64> {
-    let topic = caller.app.topics.cached(topic)?;
-    Some(topic.divergence_into(caller.client.cluster_id()?.0)?.end(index) as i64)
-}
-
-/// The partitions whose offset is beyond the end that a restore or a recovery has left, without the
-/// epoch that would show that it was read afterwards.
-fn beyond_divergence(caller: &Caller, offsets: &OffsetsByTopic) -> Partitions {
-    let of_topics = offsets.iter().filter_map(|(name, of_topic)| {
-        let topic = caller.app.topics.cached(name)?;
-        let divergence = topic.divergence_into(caller.client.cluster_id()?.0)?;
-        let beyond = of_topic.partitions.iter().filter(|(index, new)| {
-            new.leader_epoch < topic.record_epoch() && new.offset > divergence.end(**index) as i64
-        });
-        Some((name.clone(), beyond.map(|(index, _)| *index).collect()))
-    });
-    let mut partitions: Partitions = of_topics.collect();
-    partitions.retain(|_, indexes| !indexes.is_empty());
-    partitions
-}
-
-/// Whether the group has had members, and in one of these partitions has neither passed the
-/// divergence nor resumed. Any offset that it got now would become its members' position.
-async fn awaits_its_members(
-    caller: &Caller,
-    shard: &Shard,
-    group: &str,
-    partitions: Partitions,
-) -> Result<bool, Code> {
-    let stored = shard.fetch(group, Some(partitions.clone())).await?;
-    let header = shard.describe(group).await?.header;
-    if header.protocol_type.is_empty() {
-        return Ok(false);
-    }
-    let (standings, mut awaits) = (&caller.app.standings, false);
-    for (name, indexes) in &partitions {
-        for &index in indexes {
-            let old = stored.get(name).and_then(|of_topic| of_topic.partitions.get(&index));
-            let has_passed = old.map(|old| old.offset) > end_of(caller, name, index);
-            let has_resumed = match standings.get((group, name, index)) {
-                Some(standing) => standing == Standing::Resumed,
-                // The members may have resumed under an earlier coordinator.
-                None => header.state == State::Stable,
-            };
-            if !has_passed && !has_resumed {
-                standings.set((group, name, index), Standing::Refused);
-                awaits = true;
+    for (name, indexes) in partitions {
+        let topic = caller.app.topics.cached(name).zip(caller.client.cluster_id());
+        if topic.is_some_and(|(topic, cluster)| topic.divergence_into(cluster.0).is_some()) {
+            for index in indexes {
+                caller.app.standings.set((group, name, *index), Standing::Resumed);
             }
         }
     }
-    Ok(awaits)
+}
+
+fn partitions_of(positions: &[Doubtful<'_>]) -> Partitions {
+    let mut partitions = Partitions::new();
+    for Doubtful { topic, index, .. } in positions {
+        partitions.entry((*topic).to_owned()).or_default().insert(*index);
+    }
+    partitions
+}
+
+fn beyond_divergence<'a>(caller: &Caller, offsets: &'a OffsetsByTopic) -> Vec<Doubtful<'a>> {
+    let mut doubtful = Vec::new();
+    for (name, of_topic) in offsets {
+        if let Some((topic, cluster)) =
+            caller.app.topics.cached(name).zip(caller.client.cluster_id())
+            && let Some(divergence) = topic.divergence_into(cluster.0)
+        {
+            for (&index, new) in &of_topic.partitions {
+                let (offset, epoch, end) =
+                    (new.offset, new.leader_epoch, divergence.end(index) as i64);
+                if epoch < topic.record_epoch() && offset > end {
+                    // Some clients send 0 if they know no epoch.
+                    let has_old_epoch = epoch > 0 && topic.diverges_at(index, epoch).is_some();
+                    doubtful.push(Doubtful { topic: name, index, offset, end, has_old_epoch });
+                }
+            }
+        }
+    }
+    doubtful
+}
+
+async fn state_if_it_had_members(shard: &Shard, group: &str) -> Result<Option<State>, Code> {
+    match shard.describe(group).await {
+        Ok(found) => Ok((!found.header.protocol_type.is_empty()).then_some(found.header.state)),
+        Err(Code::GroupIdNotFound) => Ok(None),
+        Err(code) => Err(code),
+    }
+}
+
+/// Whether no member has resumed in the partition. An offset that the group got now would become
+/// that member's position.
+fn awaits_a_member(caller: &Caller, (group, state): (&str, State), at: &Doubtful<'_>) -> bool {
+    let (standings, key) = (&caller.app.standings, (group, at.topic, at.index));
+    let awaits = match standings.get(key) {
+        Some(standing) => standing == Standing::Refused,
+        // The members may have resumed under an earlier coordinator.
+        None => state != State::Stable,
+    };
+    if awaits {
+        standings.set(key, Standing::Refused);
+    }
+    awaits
+}
+
+/// Keeps the positions that no consumer can have reached since, because they are beyond the tail.
+async fn beyond_tail<'a>(
+    caller: &Caller,
+    positions: Vec<Doubtful<'a>>,
+) -> Result<Vec<Doubtful<'a>>, Code> {
+    let wanted = positions.chunk_by(|a, b| a.topic == b.topic).map(|of_topic| {
+        (of_topic[0].topic.to_owned(), of_topic.iter().map(|it| (it.index, LATEST)).collect())
+    });
+    let tails = Box::pin(find_all(caller, &wanted.collect(), Isolation::Uncommitted)).await;
+    let mut beyond = Vec::new();
+    for (position, tail) in positions.into_iter().zip(tails) {
+        match tail {
+            Ok(Some(tail)) if position.offset > tail.offset as i64 => beyond.push(position),
+            Ok(_) | Err(Code::UnknownTopicOrPartition) => {}
+            Err(_) => return Err(Code::CoordinatorLoadInProgress),
+        }
+    }
+    Ok(beyond)
 }

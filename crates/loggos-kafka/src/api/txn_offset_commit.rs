@@ -27,7 +27,10 @@ impl TxnOffsetCommit {
     async fn commit(&mut self, caller: &Caller, version: i16) -> Result<(), Code> {
         let (id, shard) = (TransactionalId::new(caller, &self.id)?, shard(caller, &self.group)?);
         let offsets = self.topics.accept(caller).await?;
-        outdated_offsets::check(caller, (shard, &self.group), &self.claim, &offsets).await?;
+        let outdated = outdated_offsets::find(caller, (shard, &self.group), &self.claim, &offsets);
+        if !outdated.await?.is_empty() {
+            return Err(Code::UnknownMemberId);
+        }
         if version >= JOINS_SINCE {
             let home = caller.app.groups.home(&self.group);
             id.join_implicitly(self.user, home, GroupSet::default()).await?;

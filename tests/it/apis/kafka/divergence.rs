@@ -101,10 +101,12 @@ fn a_restore_ends_the_epoch_and_the_memberships_of_its_backup() {
     let mut outsider = Consumer::new(Kafka::connect(&brokers[0]), "g");
     outsider.find().unwrap();
     assert_eq!(outsider.commit("t", 20, ""), Err(Code::UnknownMemberId.into()));
-    // Like a new pipeline, which reads its offsets on one connection, and commits on another.
-    let mut reader = Consumer::new(Kafka::connect(&brokers[0]), "g");
-    assert_eq!(reader.fetch("t"), Ok((5, String::new())));
-    assert_eq!(outsider.commit("t", 20, ""), Ok(()), "it is empty");
+    let mut tool = Consumer::new(Kafka::connect(&brokers[0]), "g");
+    assert_eq!(tool.fetch("t"), Ok((5, String::new())));
+    let refused = Err(Code::UnknownMemberId.into());
+    assert_eq!(outsider.commit("t", 20, ""), refused, "the tool may only monitor the group");
+    assert_eq!(tool.commit("t", 20, ""), Ok(()));
+    assert_eq!(Consumer::new(Kafka::connect(&brokers[0]), "new").commit("t", 20, ""), Ok(()));
     // Like aiokafka, the member now commits without a generation.
     outsider.kafka = member.kafka;
     assert_eq!(outsider.commit("t", 21, ""), Err(Code::UnknownMemberId.into()));
@@ -131,6 +133,33 @@ fn an_old_position_is_refused_while_a_group_without_offsets_rejoins() {
     assert_eq!(producer.commit("t", 20, ""), Err(Code::UnknownMemberId.into()));
     assert_eq!(member.fetch("t"), Ok((-1, String::new())));
     assert_eq!(producer.commit("t", 20, ""), Ok(()));
+}
+
+#[test]
+fn an_old_epoch_or_an_offset_beyond_the_tail_is_refused_even_from_a_member() {
+    let (cluster, brokers) = start(1, &[]);
+    let (mut member, _) = Consumer::at_coordinator(&brokers, "g");
+    member.kafka.create_topic("t", 1);
+    assert_eq!(produce_at_leader(&brokers, &records(10)), Ok(0));
+    let old_epoch = Seen::at(&brokers[0]).record_epoch;
+    assert_eq!(member.commit_with_epoch(5, old_epoch), Ok(()));
+    assert_eq!(member.fetch_epoch(), old_epoch);
+    let folder = scratch_dir();
+    cluster.command(&format!("backup --to {}/set", folder.path().display())).unwrap();
+
+    let (restored, brokers) = start(1, &[]);
+    restored.command(&format!("restore --from {}/set", folder.path().display())).unwrap();
+    assert_eq!(produce_at_leader(&brokers, &records(5)), Ok(10));
+    let (mut member, _) = Consumer::at_coordinator(&brokers, "g");
+    member.join().unwrap();
+    assert_eq!(member.fetch_epoch(), -1, "some clients would repeat the old epoch");
+    let refused = Err(Code::UnknownMemberId.into());
+    assert_eq!(member.commit("t", 16, ""), refused);
+    assert_eq!(member.commit_with_epoch(11, old_epoch), refused);
+    assert_eq!(member.fetch("t"), Ok((5, String::new())));
+    assert_eq!(member.commit_with_epoch(10, old_epoch), Ok(()));
+    assert_eq!(member.commit("t", 15, ""), Ok(()));
+    assert_eq!(member.commit_with_epoch(12, old_epoch), refused);
 }
 
 #[test]

@@ -97,6 +97,29 @@ impl Consumer {
         checked(&mut response)
     }
 
+    /// Commits an offset of the topic `t`.
+    pub(super) fn commit_with_epoch(&mut self, offset: i64, epoch: i32) -> Result<(), i16> {
+        let mut response = self.call_as_member(8, 6, |out| {
+            out.array(["t"], Writer::string);
+            out.array([0], Writer::i32);
+            out.i64(offset);
+            out.i32(epoch);
+            out.string("");
+        });
+        _ = (response.i32(), response.array(Reader::string), response.array(Reader::i32));
+        checked(&mut response)
+    }
+
+    /// The leader epoch of the committed offset of the topic `t`.
+    pub(super) fn fetch_epoch(&mut self) -> i32 {
+        let mut response = self.call(9, 5, |out| {
+            out.array(["t"], Writer::string);
+            out.array([0], Writer::i32);
+        });
+        _ = (response.i32(), response.array(Reader::string), response.array(Reader::i32));
+        response.i64().and(response.i32()).unwrap()
+    }
+
     pub(super) fn fetch(&mut self, topic: &str) -> Result<(i64, String), i16> {
         let mut response = self.call(9, 1, |out| {
             out.array([topic], Writer::string);

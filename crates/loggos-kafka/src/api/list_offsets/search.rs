@@ -97,9 +97,25 @@ impl<'a> Search<'a> {
                 }
                 None => {}
             }
-            best = self.scan(stretch.offsets, least_ms, Goal::Highest).await?.or(best);
+            best = self.highest_within(stretch.offsets, least_ms).await?.or(best);
         }
         Ok(best)
+    }
+
+    /// Starts from the highest timestamp that earlier scans have seen, so that it can skip what
+    /// they have read. That record may have been removed since.
+    async fn highest_within(
+        &self,
+        range: Range<u64>,
+        least_ms: i64,
+    ) -> Result<Option<Found>, ClientError> {
+        let seen_ms = self.scanned.and_then(|of| of.highest_ms(self.client.log(), range.clone()));
+        if let Some(seen_ms) = seen_ms.filter(|seen_ms| *seen_ms > least_ms)
+            && let Some(found) = self.scan(range.clone(), seen_ms, Goal::Highest).await?
+        {
+            return Ok(Some(found));
+        }
+        self.scan(range, least_ms, Goal::Highest).await
     }
 
     /// Divides the retained records into stretches, newest first.
@@ -247,9 +263,12 @@ fn candidates(part: &Part, least_ms: i64) -> Box<dyn Iterator<Item = Found> + '_
         }
         Part::Batch(part) => Box::new((part.first.0..).zip(timestamps(part.batch())).map(found)),
         Part::Records(records) => {
-            let timestamps =
-                records.parts().map(|(parts, arrival_ms)| timestamp_of(&parts, arrival_ms));
-            Box::new(records.positions().map(|position| position.0).zip(timestamps).map(found))
+            let all = records.positions().zip(records.parts());
+            Box::new(all.filter(|(_, (parts, _))| !parts.is_lost()).map(
+                move |(position, (parts, arrival_ms))| {
+                    found((position.0, timestamp_of(&parts, arrival_ms)))
+                },
+            ))
         }
     }
 }
