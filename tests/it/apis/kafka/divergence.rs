@@ -7,6 +7,7 @@ use loggos_kafka::wire::{Reader, Writer};
 use super::client::{Kafka, batch, produce_at_leader, record, start};
 use super::groups::Consumer;
 use super::leader_epochs::leader;
+use super::transactions::{GROUP, Producer};
 use crate::harness::{run, scratch_dir, wait_for};
 
 fn records(count: usize) -> Vec<u8> {
@@ -116,7 +117,7 @@ fn a_restore_ends_the_epoch_and_the_memberships_of_its_backup() {
 #[test]
 fn an_old_position_is_refused_while_a_group_without_offsets_rejoins() {
     let (cluster, brokers) = start(1, &[]);
-    let (mut member, _) = Consumer::at_coordinator(&brokers, "g");
+    let (mut member, _) = Consumer::at_coordinator(&brokers, GROUP);
     member.kafka.create_topic("t", 1);
     assert_eq!(produce_at_leader(&brokers, &records(10)), Ok(0));
     member.join().unwrap();
@@ -126,13 +127,13 @@ fn an_old_position_is_refused_while_a_group_without_offsets_rejoins() {
     let (restored, brokers) = start(1, &[]);
     restored.command(&format!("restore --from {}/set", folder.path().display())).unwrap();
     assert_eq!(produce_at_leader(&brokers, &records(15)), Ok(10));
-    let (mut member, _) = Consumer::at_coordinator(&brokers, "g");
-    let mut producer = Consumer::new(Kafka::connect(&brokers[0]), "g");
-    assert_eq!(producer.commit("t", 20, ""), Err(Code::UnknownMemberId.into()));
+    let (mut member, _) = Consumer::at_coordinator(&brokers, GROUP);
+    let mut producer = Producer::start(&brokers[0], false);
+    assert_eq!(producer.send_offset(20), Err(Code::UnknownMemberId.into()));
     member.join().unwrap();
-    assert_eq!(producer.commit("t", 20, ""), Err(Code::UnknownMemberId.into()));
+    assert_eq!(producer.send_offset(20), Err(Code::UnknownMemberId.into()));
     assert_eq!(member.fetch("t"), Ok((-1, String::new())));
-    assert_eq!(producer.commit("t", 20, ""), Ok(()));
+    assert_eq!(producer.send_offset(20), Ok(()));
 }
 
 #[test]

@@ -16,7 +16,7 @@ use crate::harness::disk::{self, Disk, Mains};
 use crate::harness::{Cluster, free_address, secure, wait_for};
 
 const ID: &str = "app";
-const GROUP: &str = "workers";
+pub(super) const GROUP: &str = "workers";
 /// Enough partitions for the topic `t` to span several groups.
 const PARTITIONS: i32 = 8;
 
@@ -149,7 +149,7 @@ impl Producer {
         Ok(offset)
     }
 
-    fn send_offset(&mut self, offset: i64) -> Result<(), i16> {
+    pub(super) fn send_offset(&mut self, offset: i64) -> Result<(), i16> {
         if !self.is_new {
             retried(|| checked(&mut self.ask(25, 3, |out| out.string(GROUP))))?;
         }
