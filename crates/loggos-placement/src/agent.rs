@@ -210,8 +210,9 @@ impl<M: Machine> Agent<M> {
             let Ok(state) = state else { continue };
             let random = self.machine.random();
             self.on_disk(|keeper, storage| {
-                keeper.retire(storage, (group, &state))?;
-                if wanted == Some(state.next_id) {
+                let is_target = wanted == Some(state.next_id);
+                keeper.retire(storage, (group, &state), is_target)?;
+                if is_target {
                     keeper.create(storage, (group, &state), random)?;
                 }
                 keeper.settle(storage)

@@ -244,6 +244,7 @@ impl Controller {
         let learners = || state.members.iter().filter(|of| !of.votes).map(|of| of.node);
         GroupFacts {
             hung: state.members.iter().filter(has_hung).map(|member| member.node).collect(),
+            full: state.members.iter().filter(|of| of.is_full).map(|member| member.node).collect(),
             next_id: state.next_id,
             bytes: state.bytes,
             segment_bytes: state.segment_bytes,
@@ -282,7 +283,7 @@ impl Controller {
         }
         placement.obstacle.clone_from(&self.movers[index].1.borrow().obstacle);
         let has_failed = self.has_failed(group, &plan, state);
-        let must_yield = plan.reason != MoveReason::Repair
+        let must_yield = (plan.reason != MoveReason::Repair || plan.from.is_none())
             && planner::needs_repair_besides(map, facts, group, plan.from);
         let is_unwanted = plan
             .to

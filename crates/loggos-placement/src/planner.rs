@@ -43,6 +43,8 @@ pub(crate) struct GroupFacts {
     pub lost: Vec<NodeId>,
     /// The running nodes whose disk has long stopped completing the replica's operations.
     pub hung: Vec<NodeId>,
+    /// The nodes whose replica has no room for appends.
+    pub full: Vec<NodeId>,
     /// Whether every member answers the leader.
     pub is_whole: bool,
     /// The node of a member without a vote, unless the group may still need its copy.
@@ -177,6 +179,12 @@ fn required_move(layout: &Layout<'_>, group: usize) -> Result<Option<Proposal>, 
     if voters.len() < wanted {
         return replace(None, MoveReason::Repair);
     }
+    // If a healthy voter left first, the others might have no quorum with room.
+    if voters.len() > wanted
+        && let full @ Some(_) = find(&|node| layout.is_full(group, node))
+    {
+        return replace(full, MoveReason::Surplus);
+    }
     if let drained @ Some(_) = find(&|node| layout.map.nodes[node].state != NodeState::Active) {
         return replace(drained, MoveReason::Drain);
     }
@@ -228,7 +236,12 @@ pub(crate) fn needs_repair_besides(
     let (layout, group) = (Layout::new(map, facts), usize::from(group.0));
     let staying = map.groups[group].nodes.iter().filter(|node| Some(**node) != leaving);
     let mut staying = staying.filter_map(|node| layout.index_of(*node));
-    staying.any(|node| layout.is_gone(node) || layout.is_lost(group, node))
+    let is_replaceable = |node| layout.best_target(group, Some(node), MoveReason::Repair).is_ok();
+    staying.any(|node| {
+        layout.is_gone(node)
+            || layout.is_lost(group, node)
+            || (layout.is_hung(group, node) && is_replaceable(node))
+    })
 }
 
 /// Checks that all draining nodes can be emptied.

@@ -25,12 +25,14 @@ use crate::wire::{Resources, TokenPolicy};
 /// The free disk space and memory of a group's members, as seen by one member.
 #[derive(Debug, Default)]
 pub(super) struct QuorumRoom {
-    /// The resources of this member and of every responsive peer.
+    /// The resources of this member and of every responsive peer, except those whose disk hangs.
     members: Vec<(NodeId, Resources)>,
     /// Set when a report arrives, and for as long as any member is short of resources.
     needs_update: bool,
     /// The quorum has room until [`Log::appended_bytes`] reaches this. `None` if requests need not
     /// wait, because there is plenty of room, or none at all.
+    room_limit: Option<u64>,
+    /// Requests wait beyond this. It is below `room_limit` if a full member limits what is in flight.
     append_limit: Option<u64>,
     /// The size of the last oversized append that was refused, until there is space for it.
     refused_bytes: Cell<Option<usize>>,
@@ -94,11 +96,12 @@ impl QuorumRoom {
     }
 
     /// Publishes this member's resources, and applies the limits that follow from all reports.
+    /// `unchosen_bytes_left` is the result of [`unchosen_bytes_left`].
     #[cold]
     pub(super) fn update(
         &mut self,
         now: Instant,
-        first_needed: Slot,
+        (first_needed, unchosen_bytes_left): (Slot, u64),
         core: &mut Core<Batch>,
         log: &mut Log,
         peers: &mut Peers,
@@ -142,8 +145,12 @@ impl QuorumRoom {
         });
         let bytes = bytes.flatten().filter(|bytes| *bytes != u64::MAX);
         let bytes = bytes.into_iter().chain(left.map(|left| left.append_bytes)).min();
+        let limit = |bytes: Option<u64>| {
+            bytes.filter(|_| log.admits_appends()).map(|bytes| log.appended_bytes() + bytes)
+        };
+        self.room_limit = limit(bytes);
         self.append_limit =
-            bytes.filter(|_| log.admits_appends()).map(|bytes| log.appended_bytes() + bytes);
+            limit(bytes.into_iter().chain(has_full_member.then_some(unchosen_bytes_left)).min());
         self.refused_bytes
             .set(self.refused_bytes.get().filter(|bytes| !self.fits_huge(log, *bytes)));
 
@@ -186,7 +193,7 @@ impl QuorumRoom {
             (id, resources)
         });
         self.members.clear();
-        self.members.extend(others.chain([(config.id, own)]));
+        self.members.extend(others.chain([(config.id, own)]).filter(|(_, of)| !of.is_hung));
     }
 
     fn find(&self, id: NodeId) -> Option<&Resources> {
@@ -216,7 +223,7 @@ impl QuorumRoom {
 
     /// Whether an oversized entry fits. It counts twice, since it may waste the rest of a segment.
     pub(super) fn fits_huge(&self, log: &Log, bytes: usize) -> bool {
-        self.append_limit.is_none_or(|limit| log.appended_bytes() + 2 * bytes as u64 <= limit)
+        self.room_limit.is_none_or(|limit| log.appended_bytes() + 2 * bytes as u64 <= limit)
     }
 
     pub(super) fn note_refused(&self, bytes: usize) {
@@ -264,6 +271,12 @@ impl QuorumRoom {
             || (is_needed && core.leader() == Some(*source) && has_space());
         helps.then_some(*source)
     }
+}
+
+/// How much more may be in flight beside a full member. If another member fails, the full one must
+/// store all of it in its reserve, which is most of a segment, before a repair can be chosen.
+pub(super) fn unchosen_bytes_left(segment_bytes: u64, inflight_bytes: usize) -> u64 {
+    (segment_bytes / 4).saturating_sub(inflight_bytes as u64)
 }
 
 #[cold]

@@ -264,12 +264,16 @@ impl Keeper {
     /// Marks the group's replica for deletion if `state`, which the group's leader has just
     /// confirmed, proves that it is not needed. Absence from the map would prove nothing.
     ///
+    /// If this node `is_target` of a move, the epoch may never be established without the new
+    /// replica. The leader's rules for a removal are then proof enough.
+    ///
     /// # Errors
     /// When the mark cannot be written.
     pub fn retire(
         &mut self,
         storage: &mut dyn Storage,
         (group, state): (GroupId, &GroupState),
+        is_target: bool,
     ) -> Result<(), IdentityError> {
         if self.board.is_claimed(group) {
             return Ok(());
@@ -277,7 +281,7 @@ impl Keeper {
         let identity = self.board.identity();
         let Some(replica) = identity.stored_replica(group) else { return Ok(()) };
         let is_proved = identity.founding.as_ref().is_some_and(|of| of.cluster == state.cluster)
-            && state.is_established
+            && (state.is_established || is_target)
             && state.has_retired(replica.id, replica.incarnation);
         if is_proved && matches!(replica.stage, ReplicaStage::Creating | ReplicaStage::Live) {
             self.record(

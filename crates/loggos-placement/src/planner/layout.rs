@@ -172,6 +172,11 @@ impl<'a> Layout<'a> {
         facts.is_some_and(|facts| facts.hung.contains(&self.map.nodes[node].id))
     }
 
+    pub(super) fn is_full(&self, group: usize, node: usize) -> bool {
+        let facts = self.facts.group(group);
+        facts.is_some_and(|facts| facts.full.contains(&self.map.nodes[node].id))
+    }
+
     pub(super) fn is_usable(&self, node: usize) -> bool {
         self.map.nodes[node].state == NodeState::Active && self.nodes[node].free_bytes.is_some()
     }

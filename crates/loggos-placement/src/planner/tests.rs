@@ -255,6 +255,18 @@ fn lost_replica_is_rebuilt_in_place_without_a_spare_host() {
 }
 
 #[test]
+fn full_voters_are_the_first_to_leave_a_group_that_shrinks() {
+    for full in [[1, 2], [4, 5]] {
+        let mut world = World::new("-----", 1);
+        world.map.groups[0].nodes = (1..=5).map(NodeId).collect();
+        world.map.settings.replicas = 3;
+        world.facts.groups[0].as_mut().unwrap().full = full.map(NodeId).into();
+        plan(&mut world.map, &world.facts);
+        assert_eq!(world.map.groups[0].pending.unwrap().from, Some(NodeId(full[0])));
+    }
+}
+
+#[test]
 fn full_disk_is_relieved_and_not_filled_again() {
     let mut world = World::settled("----", 32);
     world.set_free(1, 0);

@@ -215,7 +215,11 @@ impl Operator {
                 count_layout(cluster, &newest);
                 self.steps.pop_front();
             }
-            Err(Rejection::Change(ChangeRefusal::NoQuorum { .. })) => {}
+            Err(Rejection::Change(
+                ChangeRefusal::NoQuorum { .. }
+                | ChangeRefusal::NeedsHung(_)
+                | ChangeRefusal::NeedsFull(_),
+            )) => {}
             Err(Rejection::Change(_)) => {
                 cluster.hit(Branch::ChangeRefused);
                 self.steps.clear();

@@ -288,7 +288,11 @@ impl Checker {
         }
         if history.retired.insert(id) && !history.is_abandoned {
             self.journal.note(Count::Retired, &name);
-            check_proof(history, id, restart)
+            let node = history.replicas.get(&id).map(|(_, node)| *node);
+            let mut moves = self.maps.values().filter_map(|map| map.group(group)?.pending);
+            let is_target =
+                moves.any(|of| of.id > id && node.is_none_or(|node| of.to == Some(node)));
+            check_proof(history, (id, is_target), restart)
                 .map_err(|why| Violation::new("deletion", format!("{name} is deleted, {why}")))?;
         }
         if stage == ReplicaStage::Deleted {
@@ -392,14 +396,21 @@ fn may_follow(earlier: &GroupPlacement, later: &GroupPlacement) -> bool {
 }
 
 /// Checks that the group no longer needs a replica. The proof may come from any epoch since its
-/// retirement, and from voters that were destroyed afterwards.
+/// retirement, and from voters that were destroyed afterwards. If its node `is_target` of a later
+/// move, any epoch since it has lost its vote will do, and one that has never voted needs no proof.
 fn check_proof(
     history: &GroupHistory,
-    id: NodeId,
+    (id, is_target): (NodeId, bool),
     restart: &dyn Fn(NodeId) -> Result<Node, String>,
 ) -> Result<(), String> {
     let first = history.configurations.iter().position(|(_, of)| has_retired(of, id));
-    let since = &history.configurations[first.ok_or("but its group has not retired it")?..];
+    let mut first = first.ok_or("but its group has not retired it")?;
+    if is_target {
+        let votes = |(_, of): &(Slot, Configuration)| of.voters().any(|voter| voter.node == id);
+        let Some(last) = history.configurations.iter().rposition(votes) else { return Ok(()) };
+        first = last + 1;
+    }
+    let since = &history.configurations[first..];
     let (slot, epoch) = (since[0].0, since[0].1.epoch);
     let check_voter = |voter: &Member| -> Result<(), String> {
         let replica = restart(node_of(voter))?;

@@ -47,6 +47,7 @@ named! {
         DrainedBesideFull = "node drained beside a full voter",
         RepairedBesideDamage = "host replaced beside a damaged entry",
         HungReplaced = "hung disk replaced",
+        HungBesideFull = "hung disk replaced beside a full voter",
         Healed = "all faults ended",
         Appended = "append acknowledged",
         AppendTimed = "append timed in a run without faults",

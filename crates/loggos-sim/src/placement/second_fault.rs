@@ -41,10 +41,14 @@ pub(super) async fn run(
             Count::DrainedBesideFull,
             Count::RepairedBesideDamage,
             Count::HungReplaced,
+            Count::HungBesideFull,
         ],
     );
     match outcome {
-        Count::HungReplaced => {
+        Count::HungReplaced | Count::HungBesideFull => {
+            if outcome == Count::HungBesideFull {
+                fill_disk(shared, group, other, rng).await;
+            }
             shared.borrow_mut().node_mut(leaver).io.disk.stand_still(Instant(u64::MAX / 2));
         }
         Count::RepairedBesideDamage => {
@@ -67,7 +71,7 @@ pub(super) async fn run(
         }
     }
     shared.borrow_mut().note(outcome, format!("node {leaver} must leave, beside node {other}"));
-    let is_full = matches!(outcome, Count::RepairedBesideFull | Count::DrainedBesideFull);
+    let is_full = !matches!(outcome, Count::HungReplaced | Count::RepairedBesideDamage);
     let full = is_full.then_some(other);
     wait_until_clear(shared, REPLACED_WITHIN, |world| {
         let (group, _) = world.map().placements().find(|&(group, route)| {

@@ -15,6 +15,7 @@
 //!   member's vote, or complete a quorum that holds everything.
 //! - A learner gets its vote when it holds all that too, and is close behind the leader.
 //! - The responsive voters must form both quorums of the new configuration, the leader among them.
+//!   A voter whose disk hangs does not count. Nor may a change make a full voter necessary.
 //! - A voter whose address changes does not count as responsive, because the new address may be
 //!   wrong. The caller must have tested the address only if every voter is needed.
 //! - The feature level rises only if every member supports the new level. A silent member is judged
@@ -70,14 +71,23 @@ pub enum ChangeRefusal {
          others first"
     )]
     NoQuorum { answering: usize, needed: usize },
+    #[error("the voters would have no quorum without node {0}, whose disk hangs: replace it first")]
+    NeedsHung(NodeId),
+    #[error(
+        "the voters would have no quorum without node {0}, whose disk is full: free space on it, \
+         or replace it first"
+    )]
+    NeedsFull(NodeId),
 }
 
 /// What the leader knows of a member, itself included.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct MemberProgress {
     /// Whether the member is connected, was heard from recently, and has not lost its vote to
     /// damage.
     pub answers: bool,
+    pub is_hung: bool,
+    pub is_full: bool,
     /// The newest epoch for which the member has reported that it holds all earlier records.
     pub held: Epoch,
     /// How many slots the member is behind. `None` while it is still fetching missing slots.
@@ -160,6 +170,7 @@ pub(crate) fn next_step(
     if answering < needed {
         return Err(ChangeRefusal::NoQuorum { answering, needed });
     }
+    check_disks((current, &next), progress)?;
     if let MemberChange::SetAddress(moved, _) = change {
         let others = || next.voters().filter(|member| member.node != *moved);
         let (answering, needed) = (others().filter(answers).count(), needed.min(others().count()));
@@ -193,6 +204,30 @@ pub(crate) fn next_step(
             next_step(current, (&first, None), (leader, false), progress)
         }
         (None, None) => Err(ChangeRefusal::LastVoter),
+    }
+}
+
+/// Refuses a change after which the quorums would need a hung voter, or newly need a full one.
+fn check_disks(
+    (current, next): (&Configuration, &Configuration),
+    progress: &impl Fn(NodeId) -> MemberProgress,
+) -> Result<(), ChangeRefusal> {
+    let count = |of: &Configuration, counts_full: bool| {
+        let voters = of.voters().map(|member| progress(member.node));
+        voters.filter(|of| of.answers && !of.is_hung && (counts_full || !of.is_full)).count()
+    };
+    let has_room = |of: &Configuration| count(of, false) >= of.accept_quorum();
+    let find = |test: fn(MemberProgress) -> bool| {
+        next.voters().map(|member| member.node).find(|node| test(progress(*node)))
+    };
+    if count(next, true) < next.accept_quorum().max(next.prepare_quorum())
+        && let Some(hung) = find(|of| of.answers && of.is_hung)
+    {
+        return Err(ChangeRefusal::NeedsHung(hung));
+    }
+    match find(|of| of.answers && of.is_full) {
+        Some(full) if has_room(current) && !has_room(next) => Err(ChangeRefusal::NeedsFull(full)),
+        _ => Ok(()),
     }
 }
 
@@ -315,7 +350,7 @@ mod tests {
     }
 
     /// The next step of leader 1. Members are healthy (.), down (x), on an old version (o), missing
-    /// records (r), or lagging (l).
+    /// records (r), lagging (l), hung (h) or full (f).
     fn step(roles: &str, states: &str, change: MemberChange) -> Result<ChangeStep, ChangeRefusal> {
         let members = (1..).zip(roles.chars()).map(|(node, role)| member(node, role)).collect();
         let removed = vec![NodeId(9)];
@@ -326,6 +361,8 @@ mod tests {
             let lag = Some(LAG_SLOTS_MAX + u64::from(state == b'l'));
             MemberProgress {
                 answers: state != b'x',
+                is_hung: state == b'h',
+                is_full: state == b'f',
                 held,
                 lag,
                 feature_level_max: u16::from(state != b'o'),
@@ -376,6 +413,12 @@ mod tests {
     }
 
     #[test]
+    fn hung_or_full_voter_is_replaced_beside_the_other() {
+        assert_eq!(proposed_voters(step("VVVL", ".hf.", votes(4, 2))), [1, 3, 4]);
+        assert_eq!(proposed_voters(step("VVVVV", "...ff", votes(0, 4))), [1, 2, 3, 5]);
+    }
+
+    #[test]
     fn leader_transfers_before_it_loses_its_vote() {
         assert_eq!(step("VVV", "..l", votes(0, 1)), Ok(ChangeStep::Transfer(NodeId(2))));
         assert_eq!(proposed_voters(step("VL", "..", votes(2, 1))), [1, 2]);
@@ -385,9 +428,7 @@ mod tests {
     fn silent_member_supports_the_level_of_its_directory_unless_it_was_rolled_back() {
         let new = Member { incarnation: Incarnation::generate(0, 4), ..member(3, 'V') };
         let supported = |announced_level| {
-            let (held, lag) = (EPOCH, None);
-            MemberProgress { answers: false, held, lag, feature_level_max: 0, announced_level }
-                .supported_level(&new)
+            MemberProgress { announced_level, ..MemberProgress::default() }.supported_level(&new)
         };
         assert_eq!([None, Some(5), Some(1)].map(supported), [4, 4, 1]);
     }
@@ -416,6 +457,9 @@ mod tests {
         let wiped = Member { incarnation: Incarnation(77), ..member(2, 'L') };
         for (roles, states, change, refusal) in [
             ("VVV", "..x", votes(0, 2), NoQuorum { answering: 1, needed: 2 }),
+            ("VVV", "..h", votes(0, 2), NeedsHung(NodeId(3))),
+            ("VVVVV", "...ff", votes(0, 2), NeedsFull(NodeId(4))),
+            ("VVV", "..f", MemberChange::SetAcceptQuorum(3), NeedsFull(NodeId(3))),
             ("VVL", "..o", MemberChange::RaiseFeatureLevel(1), OldVersion(NodeId(3))),
             ("VVV", "..x", MemberChange::RaiseFeatureLevel(1), Silent(NodeId(3))),
             ("VVV", "..x", moved(2, "other:1"), NoQuorum { answering: 1, needed: 2 }),

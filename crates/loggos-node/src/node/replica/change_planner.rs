@@ -223,6 +223,8 @@ impl ChangePlanner<'_> {
         if node == self.core.id() {
             return MemberProgress {
                 answers: true,
+                is_hung: false,
+                is_full: !self.log.has_room(),
                 held: self.kept_slots.held_epoch(),
                 lag: Some(0),
                 feature_level_max: FEATURE_LEVEL_MAX,
@@ -230,8 +232,11 @@ impl ChangePlanner<'_> {
             };
         }
         let has_vote = self.core.status().peers.iter().any(|peer| peer.id == node && peer.votes);
+        let resources = self.peers.resources(node).unwrap_or_default();
         MemberProgress {
             answers: has_vote && self.peers.answers(node, now, self.options.paxos.election_timeout),
+            is_hung: resources.is_hung,
+            is_full: resources.level < RoomLevel::Appends,
             held: self.peers.coverage().held_by(node),
             lag: self.core.lag_of(node),
             feature_level_max: self.peers.feature_level_max(node),

@@ -355,7 +355,9 @@ impl Node {
     /// The group's members and their progress. The caller must first confirm a read.
     pub(crate) fn describe(&mut self, now: Instant) -> Result<GroupState, Rejection> {
         let state = self.planner().describe(now)?;
-        if state.members.iter().any(|of| of.votes && of.answers && !of.holds_all) {
+        // A full voter does not catch up, and each no-op would leave it further behind.
+        let mut lacking = state.members.iter().filter(|of| of.votes && of.answers && !of.holds_all);
+        if lacking.any(|of| !state.is_established || of.handicap().is_none()) {
             self.establish_epoch(now);
         }
         Ok(state)

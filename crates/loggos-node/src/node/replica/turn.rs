@@ -6,6 +6,7 @@ use loggos_paxos::{Input, Role};
 
 use super::Node;
 use crate::node::NodeFailure;
+use crate::node::room::unchosen_bytes_left;
 
 impl Node {
     /// Recomputes how much the leader may admit from the members' free disk space and memory.
@@ -14,7 +15,15 @@ impl Node {
         if self.room.needs_update(&self.log) {
             self.upkeep.request();
             let first_needed = self.machine().first_needed_slot();
-            self.room.update(now, first_needed, &mut self.core, &mut self.log, &mut self.peers);
+            let inflight_bytes = self.proposer.window.inflight_bytes();
+            let left = unchosen_bytes_left(self.options.log.segment_bytes, inflight_bytes);
+            self.room.update(
+                now,
+                (first_needed, left),
+                &mut self.core,
+                &mut self.log,
+                &mut self.peers,
+            );
         }
     }
 
