@@ -68,13 +68,13 @@ impl CommittedTopics {
     }
 
     /// Rejects the offsets in `outdated` partitions, and removes them from the `accepted` ones.
-    fn reject(&mut self, outdated: &Partitions, accepted: &mut OffsetsByTopic) {
+    fn reject(&mut self, outdated: &Partitions, code: Code, accepted: &mut OffsetsByTopic) {
         for (name, partitions) in &mut self.0 {
             let Some((indexes, topic)) = outdated.get(name).zip(accepted.get_mut(name)) else {
                 continue;
             };
             for partition in partitions.iter_mut().filter(|it| indexes.contains(&it.index)) {
-                partition.rejection = Some(Code::UnknownMemberId);
+                partition.rejection = Some(code);
                 topic.partitions.remove(&partition.index);
             }
         }
@@ -100,7 +100,7 @@ impl OffsetCommit {
         let outdated =
             outdated_offsets::find(caller, (shard, &self.group), &self.claim, &offsets).await?;
         // An old position in a quiet partition must not block the commits of the busy ones.
-        self.topics.reject(&outdated, &mut offsets);
+        self.topics.reject(&outdated, outdated_offsets::refusal(&self.claim), &mut offsets);
         shard.commit(&self.group, self.claim.clone(), offsets).await
     }
 }

@@ -64,6 +64,12 @@ pub(super) async fn find(
     Ok(partitions_of(&outdated))
 }
 
+/// The error for an outdated offset. A member must keep its id when it joins again, or else the
+/// group would wait for that id until its session expires.
+pub(super) fn refusal(claim: &Claim) -> Code {
+    if claim.generation >= 0 { Code::IllegalGeneration } else { Code::UnknownMemberId }
+}
+
 /// Notes that a member has asked where to resume. Others who ask may only be monitoring the group.
 pub(super) fn note_resumption(caller: &Caller, group: &str, partitions: &Partitions) {
     if caller.group_history.membership(group) != Some(Membership::Joined) {

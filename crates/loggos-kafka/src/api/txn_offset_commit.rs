@@ -29,7 +29,7 @@ impl TxnOffsetCommit {
         let offsets = self.topics.accept(caller).await?;
         let outdated = outdated_offsets::find(caller, (shard, &self.group), &self.claim, &offsets);
         if !outdated.await?.is_empty() {
-            return Err(Code::UnknownMemberId);
+            return Err(outdated_offsets::refusal(&self.claim));
         }
         if version >= JOINS_SINCE {
             let home = caller.app.groups.home(&self.group);

@@ -154,7 +154,7 @@ fn an_old_epoch_or_an_offset_beyond_the_tail_is_refused_even_from_a_member() {
     let (mut member, _) = Consumer::at_coordinator(&brokers, "g");
     member.join().unwrap();
     assert_eq!(member.fetch_epoch(), -1, "some clients would repeat the old epoch");
-    let refused = Err(Code::UnknownMemberId.into());
+    let refused = Err(Code::IllegalGeneration.into());
     assert_eq!(member.commit("t", 16, ""), refused);
     assert_eq!(member.commit_with_epoch(11, old_epoch), refused);
     assert_eq!(member.fetch("t"), Ok((5, String::new())));
