@@ -64,6 +64,12 @@ pub(super) async fn run(
             shared.borrow_mut().destroy_host_of(leaver);
         }
         _ => {
+            // Without a place for the control group's replica, the drain is rightly refused.
+            let map = shared.borrow().map();
+            let control = &map.groups[usize::from(map.control_group().0)].nodes;
+            if control.contains(&leaver) && !has_spare_host(&map, control, (leaver, Some(other))) {
+                return Ok(());
+            }
             fill_disk(shared, group, other, rng).await;
             shared.borrow_mut().node_mut(leaver).may_leave = true;
             let (store, nodes) = (MapStore::new(client, &shared.borrow().map()), [leaver]);
