@@ -27,6 +27,7 @@ pub(crate) enum Membership {
 pub(crate) struct GroupHistory {
     last_reply: Mutex<Option<(String, Membership)>>,
     has_inspected: AtomicBool,
+    has_sent_outdated: AtomicBool,
 }
 
 impl GroupHistory {
@@ -45,6 +46,11 @@ impl GroupHistory {
     /// Called when the connection reads a group's offsets or state, as tools do before they commit.
     pub(crate) fn note_inspection(&self) {
         self.has_inspected.store(true, Ordering::Relaxed);
+    }
+
+    /// Called for each commit with an outdated offset. A consumer may repeat one for a long time.
+    pub(crate) fn is_first_outdated_commit(&self) -> bool {
+        !self.has_sent_outdated.swap(true, Ordering::Relaxed)
     }
 
     pub(crate) fn membership(&self, group: &str) -> Option<Membership> {

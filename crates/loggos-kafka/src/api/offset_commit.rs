@@ -67,14 +67,19 @@ impl CommittedTopics {
         Ok(accepted)
     }
 
-    /// Rejects the offsets in `outdated` partitions, and removes them from the `accepted` ones.
-    fn reject(&mut self, outdated: &Partitions, code: Code, accepted: &mut OffsetsByTopic) {
+    /// Removes the `outdated` partitions from the `accepted` ones, and gives them this error.
+    fn leave_out(
+        &mut self,
+        outdated: &Partitions,
+        code: Option<Code>,
+        accepted: &mut OffsetsByTopic,
+    ) {
         for (name, partitions) in &mut self.0 {
             let Some((indexes, topic)) = outdated.get(name).zip(accepted.get_mut(name)) else {
                 continue;
             };
             for partition in partitions.iter_mut().filter(|it| indexes.contains(&it.index)) {
-                partition.rejection = Some(code);
+                partition.rejection = code;
                 topic.partitions.remove(&partition.index);
             }
         }
@@ -99,8 +104,10 @@ impl OffsetCommit {
         let mut offsets = self.topics.accept(caller).await?;
         let outdated =
             outdated_offsets::find(caller, (shard, &self.group), &self.claim, &offsets).await?;
-        // An old position in a quiet partition must not block the commits of the busy ones.
-        self.topics.reject(&outdated, outdated_offsets::refusal(&self.claim), &mut offsets);
+        // A member gets no error, because it would join again, and might then repeat the offset for
+        // as long as the partition is quiet. Its group keeps the earlier offset.
+        let code = (self.claim.generation < 0).then_some(Code::UnknownMemberId);
+        self.topics.leave_out(&outdated, code, &mut offsets);
         shard.commit(&self.group, self.claim.clone(), offsets).await
     }
 }

@@ -73,13 +73,13 @@ impl Query {
             if let Some(topic) = topic.filter(|it| it.id == offsets.topic_id)
                 && !offsets.partitions.is_empty()
             {
-                // Sarama repeats this epoch in all its commits, where an old one would be refused.
+                // Sarama repeats this epoch in all its commits, which an old one would make outdated.
                 for (index, old) in &mut offsets.partitions {
                     let end = topic.diverges_at(*index, old.leader_epoch);
                     if topic.leader_epoch_min() > 0
                         && end.is_some_and(|end| old.offset <= end as i64)
                     {
-                        old.leader_epoch = -1;
+                        old.leader_epoch = topic.record_epoch();
                     }
                 }
                 visible.insert(name, offsets);

@@ -1,4 +1,5 @@
-//! Finds the positions that a consumer has reached before a restore or a recovery.
+//! Finds the positions that a consumer has reached before a restore or a recovery, or in an earlier
+//! topic of the same name.
 //!
 //! A member's commit is refused by its group, which has removed the member. But a consumer may
 //! rejoin before it commits, or never have been a member. An old leader epoch, or an offset beyond
@@ -11,11 +12,11 @@ use super::list_offsets::{LATEST, find_all};
 use crate::caller::Caller;
 use crate::error::Code;
 use crate::group_history::{Membership, Standing};
-use crate::groups::{Claim, OffsetsByTopic, Partitions, Shard, State};
+use crate::groups::{Claim, Offset, OffsetsByTopic, Partitions, Shard, State};
 use crate::isolation::Isolation;
 
-/// An offset beyond the end that a restore or a recovery has left, without the epoch that would
-/// show that it was read afterwards.
+/// An offset beyond the `end` from which offsets were reused, without the epoch that would show
+/// that it was read afterwards.
 struct Doubtful<'a> {
     topic: &'a str,
     index: i32,
@@ -54,20 +55,14 @@ pub(super) async fn find(
         outdated.extend(unproven.extract_if(.., awaits));
     }
     outdated.extend(beyond_tail(caller, unproven).await?);
-    if !outdated.is_empty() {
+    if !outdated.is_empty() && history.is_first_outdated_commit() {
         tracing::warn!(
             group,
-            "refused an offset that may have been read before a restore or a recovery; restart the \
-             consumer, or set the offset with `loggos kafka seek`"
+            "not storing an offset that may have been read before a restore, a recovery or the \
+             topic's deletion; restart the consumer, or set the offset with `loggos kafka seek`"
         );
     }
     Ok(partitions_of(&outdated))
-}
-
-/// The error for an outdated offset. A member must keep its id when it joins again, or else the
-/// group would wait for that id until its session expires.
-pub(super) fn refusal(claim: &Claim) -> Code {
-    if claim.generation >= 0 { Code::IllegalGeneration } else { Code::UnknownMemberId }
 }
 
 /// Notes that a member has asked where to resume. Others who ask may only be monitoring the group.
@@ -96,18 +91,17 @@ fn partitions_of(positions: &[Doubtful<'_>]) -> Partitions {
 fn beyond_divergence<'a>(caller: &Caller, offsets: &'a OffsetsByTopic) -> Vec<Doubtful<'a>> {
     let mut doubtful = Vec::new();
     for (name, of_topic) in offsets {
-        if let Some((topic, cluster)) =
-            caller.app.topics.cached(name).zip(caller.client.cluster_id())
-            && let Some(divergence) = topic.divergence_into(cluster.0)
-        {
-            for (&index, new) in &of_topic.partitions {
-                let (offset, epoch, end) =
-                    (new.offset, new.leader_epoch, divergence.end(index) as i64);
-                if epoch < topic.record_epoch() && offset > end {
-                    // Some clients send 0 if they know no epoch.
-                    let has_old_epoch = epoch > 0 && topic.diverges_at(index, epoch).is_some();
-                    doubtful.push(Doubtful { topic: name, index, offset, end, has_old_epoch });
-                }
+        let Some(topic) = caller.app.topics.cached(name) else { continue };
+        let arrival = caller.client.cluster_id().and_then(|id| topic.divergence_into(id.0));
+        for (&index, &Offset { offset, leader_epoch, .. }) in &of_topic.partitions {
+            // Some clients send 0 if they know no epoch.
+            let of_epoch = topic.diverges_at(index, leader_epoch).filter(|_| leader_epoch > 0);
+            if leader_epoch < topic.record_epoch()
+                && let Some(end) = of_epoch.or(arrival.map(|it| it.end(index)))
+                && offset > end as i64
+            {
+                let (end, has_old_epoch) = (end as i64, of_epoch.is_some());
+                doubtful.push(Doubtful { topic: name, index, offset, end, has_old_epoch });
             }
         }
     }

@@ -29,7 +29,9 @@ impl TxnOffsetCommit {
         let offsets = self.topics.accept(caller).await?;
         let outdated = outdated_offsets::find(caller, (shard, &self.group), &self.claim, &offsets);
         if !outdated.await?.is_empty() {
-            return Err(outdated_offsets::refusal(&self.claim));
+            // A member must keep its id, or else the group would wait until its session expires.
+            let is_member = self.claim.generation >= 0;
+            return Err(if is_member { Code::IllegalGeneration } else { Code::UnknownMemberId });
         }
         if version >= JOINS_SINCE {
             let home = caller.app.groups.home(&self.group);

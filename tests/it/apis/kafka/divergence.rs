@@ -137,7 +137,7 @@ fn an_old_position_is_refused_while_a_group_without_offsets_rejoins() {
 }
 
 #[test]
-fn an_old_epoch_or_an_offset_beyond_the_tail_is_refused_even_from_a_member() {
+fn an_old_epoch_or_an_offset_beyond_the_tail_is_not_stored_even_from_a_member() {
     let (cluster, brokers) = start(1, &[]);
     let (mut member, _) = Consumer::at_coordinator(&brokers, "g");
     member.kafka.create_topic("t", 1);
@@ -153,14 +153,13 @@ fn an_old_epoch_or_an_offset_beyond_the_tail_is_refused_even_from_a_member() {
     assert_eq!(produce_at_leader(&brokers, &records(5)), Ok(10));
     let (mut member, _) = Consumer::at_coordinator(&brokers, "g");
     member.join().unwrap();
-    assert_eq!(member.fetch_epoch(), -1, "some clients would repeat the old epoch");
-    let refused = Err(Code::IllegalGeneration.into());
-    assert_eq!(member.commit("t", 16, ""), refused);
-    assert_eq!(member.commit_with_epoch(11, old_epoch), refused);
-    assert_eq!(member.fetch("t"), Ok((5, String::new())));
-    assert_eq!(member.commit_with_epoch(10, old_epoch), Ok(()));
-    assert_eq!(member.commit("t", 15, ""), Ok(()));
-    assert_eq!(member.commit_with_epoch(12, old_epoch), refused);
+    let new_epoch = Seen::at(&brokers[0]).record_epoch;
+    assert_eq!(member.fetch_epoch(), new_epoch, "some clients repeat it in their commits");
+    let commits = [(16, -1, 5), (11, old_epoch, 5), (10, old_epoch, 10), (15, -1, 15)];
+    for (offset, epoch, stored) in commits.into_iter().chain([(12, old_epoch, 15)]) {
+        assert_eq!(member.commit_with_epoch(offset, epoch), Ok(()));
+        assert_eq!(member.fetch("t"), Ok((stored, String::new())));
+    }
 }
 
 #[test]
@@ -207,4 +206,7 @@ fn a_topic_that_is_created_again_has_none_of_the_earlier_records() {
     });
     let of_apache_kafka = 3;
     assert_eq!([first, second, of_apache_kafka].map(|it| end_of(&brokers[0], it)), [0, 5, 5]);
+    let (mut consumer, _) = Consumer::at_coordinator(&brokers, "g");
+    let results = [first, second, of_apache_kafka].map(|it| consumer.commit_with_epoch(5, it));
+    assert_eq!(results, [Err(Code::UnknownMemberId.into()), Ok(()), Ok(())]);
 }
