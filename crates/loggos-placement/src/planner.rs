@@ -179,14 +179,15 @@ fn required_move(layout: &Layout<'_>, group: usize) -> Result<Option<Proposal>, 
     if voters.len() < wanted {
         return replace(None, MoveReason::Repair);
     }
-    // If a healthy voter left first, the others might have no quorum with room.
-    if voters.len() > wanted
-        && let full @ Some(_) = find(&|node| layout.is_full(group, node))
-    {
-        return replace(full, MoveReason::Surplus);
-    }
+    // Without the leaver, the voters with room must still be a majority. Or else a full one goes.
+    let full_instead_of = |leaver: Option<usize>| {
+        let with_room = voters.iter().filter(|node| !layout.is_full(group, **node)).count();
+        let is_needed = leaver.is_some_and(|node| !layout.is_full(group, node))
+            && with_room - 1 <= (voters.len() - 1) / 2;
+        find(&|node| is_needed && voters.len() > wanted && layout.is_full(group, node))
+    };
     if let drained @ Some(_) = find(&|node| layout.map.nodes[node].state != NodeState::Active) {
-        return replace(drained, MoveReason::Drain);
+        return replace(full_instead_of(drained).or(drained), MoveReason::Drain);
     }
     if !layout.is_movable(group) {
         let is_overdue = voters.iter().any(|node| layout.is_overdue(*node));
@@ -195,7 +196,7 @@ fn required_move(layout: &Layout<'_>, group: usize) -> Result<Option<Proposal>, 
     let crowding = |node: usize| layout.crowding(group, Some(node), node);
     let crowded = voters.iter().copied().max_by_key(|node| (crowding(*node), layout.counts[*node]));
     if voters.len() > wanted {
-        return replace(crowded, MoveReason::Surplus);
+        return replace(full_instead_of(crowded).or(crowded), MoveReason::Surplus);
     }
     match crowded.map(crowding) {
         None | Some((0, 0)) => Ok(None),

@@ -42,8 +42,18 @@ pub(super) struct QuorumRoom {
     is_hung: bool,
     has_no_clients: bool,
     token_policy: TokenPolicy,
+    /// The members, running or not, whose last report showed room for appends.
+    last_seen_with_room: BTreeSet<NodeId>,
     /// The members, running or not, whose segments are too small for oversized appends.
     pub(super) with_small_segments: BTreeSet<NodeId>,
+}
+
+/// What [`QuorumRoom::update`] needs to know of this member.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct ReplicaFacts {
+    pub first_needed: Slot,
+    pub segment_bytes: u64,
+    pub inflight_bytes: usize,
 }
 
 impl QuorumRoom {
@@ -96,12 +106,11 @@ impl QuorumRoom {
     }
 
     /// Publishes this member's resources, and applies the limits that follow from all reports.
-    /// `unchosen_bytes_left` is the result of [`unchosen_bytes_left`].
     #[cold]
     pub(super) fn update(
         &mut self,
         now: Instant,
-        (first_needed, unchosen_bytes_left): (Slot, u64),
+        ReplicaFacts { first_needed, segment_bytes, inflight_bytes }: ReplicaFacts,
         core: &mut Core<Batch>,
         log: &mut Log,
         peers: &mut Peers,
@@ -124,6 +133,17 @@ impl QuorumRoom {
         self.collect(now, own, core, peers);
         let is_small = |id: &&NodeId| peers.resources(**id).is_some_and(|of| of.has_small_segments);
         self.with_small_segments.extend(config.members.iter().filter(is_small));
+        for id in &config.members {
+            match peers.resources(*id).or((*id == config.id).then_some(own)) {
+                Some(of) if of.level == RoomLevel::Appends => {
+                    _ = self.last_seen_with_room.insert(*id)
+                }
+                Some(_) => _ = self.last_seen_with_room.remove(id),
+                None => {}
+            }
+        }
+        let may_have_full_member =
+            config.members.iter().any(|id| !self.last_seen_with_room.contains(id));
 
         // If too few members respond, assume that there is room: "disk full" would be misleading.
         let quorum = self.of_quorum(core, |of| of.level).unwrap_or_default();
@@ -149,8 +169,12 @@ impl QuorumRoom {
             bytes.filter(|_| log.admits_appends()).map(|bytes| log.appended_bytes() + bytes)
         };
         self.room_limit = limit(bytes);
-        self.append_limit =
-            limit(bytes.into_iter().chain(has_full_member.then_some(unchosen_bytes_left)).min());
+        // If another member fails, a full one must store all that is in flight before a repair can
+        // be chosen. Its reserve is most of a segment.
+        let inflight_max = Some(segment_bytes / 4)
+            .filter(|max| may_have_full_member && *max < config.window_bytes_max as u64);
+        let inflight_left = inflight_max.map(|max| max.saturating_sub(inflight_bytes as u64));
+        self.append_limit = limit(bytes.into_iter().chain(inflight_left).min());
         self.refused_bytes
             .set(self.refused_bytes.get().filter(|bytes| !self.fits_huge(log, *bytes)));
 
@@ -169,8 +193,11 @@ impl QuorumRoom {
             learn_bytes: left.learn_bytes,
         }));
         let is_short = |(_, of): &(NodeId, Resources)| of.has_shortage();
-        self.needs_update =
-            left.is_some() || is_refusing || has_any_full || self.members.iter().any(is_short);
+        self.needs_update = left.is_some()
+            || inflight_max.is_some()
+            || is_refusing
+            || has_any_full
+            || self.members.iter().any(is_short);
     }
 
     /// Collects the members' reports, and subtracts the proposals in flight from their free space.
@@ -271,12 +298,6 @@ impl QuorumRoom {
             || (is_needed && core.leader() == Some(*source) && has_space());
         helps.then_some(*source)
     }
-}
-
-/// How much more may be in flight beside a full member. If another member fails, the full one must
-/// store all of it in its reserve, which is most of a segment, before a repair can be chosen.
-pub(super) fn unchosen_bytes_left(segment_bytes: u64, inflight_bytes: usize) -> u64 {
-    (segment_bytes / 4).saturating_sub(inflight_bytes as u64)
 }
 
 #[cold]

@@ -255,14 +255,14 @@ fn lost_replica_is_rebuilt_in_place_without_a_spare_host() {
 }
 
 #[test]
-fn full_voters_are_the_first_to_leave_a_group_that_shrinks() {
-    for full in [[1, 2], [4, 5]] {
-        let mut world = World::new("-----", 1);
+fn full_voter_leaves_a_shrinking_group_first_only_if_the_majority_needs_that() {
+    for (full, leaver) in [(vec![1, 2], 1), (vec![5], 4)] {
+        let mut world = World::new("aabbc", 1);
         world.map.groups[0].nodes = (1..=5).map(NodeId).collect();
         world.map.settings.replicas = 3;
-        world.facts.groups[0].as_mut().unwrap().full = full.map(NodeId).into();
+        world.facts.groups[0].as_mut().unwrap().full = full.into_iter().map(NodeId).collect();
         plan(&mut world.map, &world.facts);
-        assert_eq!(world.map.groups[0].pending.unwrap().from, Some(NodeId(full[0])));
+        assert_eq!(world.map.groups[0].pending.unwrap().from, Some(NodeId(leaver)));
     }
 }
 

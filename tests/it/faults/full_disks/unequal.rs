@@ -87,6 +87,26 @@ fn one_full_member_is_reported_and_gets_its_room_back() {
 }
 
 #[test]
+fn a_full_member_can_store_what_was_in_flight_when_another_one_failed() {
+    let Some(mut small) = start([48, 128, 128], loggos) else { return };
+    let writers = [(); 8].map(|()| small.cluster.client());
+    for number in 0..50 {
+        writers[number as usize % 8].append(&[record(number)]).expect("a quorum has room");
+    }
+    wait_for("the small disk is full", || is_full(&small.cluster.nodes[0]).then_some(()));
+    (0..2).for_each(|index| small.cluster.kill_node(index));
+    std::thread::scope(|threads| {
+        for writer in &writers {
+            threads.spawn(|| writer.append(&[record(50)]).expect_err("there is no quorum"));
+        }
+    });
+
+    small.cluster.start_node(0);
+    let client = small.cluster.client();
+    wait_for("a trim is chosen", || client.trim(Position(1), None).ok());
+}
+
+#[test]
 fn keys_stay_within_the_memory_of_a_quorum() {
     let mut cluster = Cluster::formatted(3);
     for (index, budget) in ["64M", "64M", "1G"].into_iter().enumerate() {

@@ -195,7 +195,11 @@ pub(crate) fn next_step(
         return Ok(ChangeStep::Propose(next));
     }
     let able = next.voters().filter(|member| member.may_lead() && !is_new(member));
-    match (able.filter(answers).max_by_key(is_ready), promoted) {
+    let fitness = |member: &&Member| {
+        let MemberProgress { is_hung, is_full, .. } = progress(member.node);
+        (!is_hung, !is_full, is_ready(member))
+    };
+    match (able.filter(answers).max_by_key(fitness), promoted) {
         (Some(successor), _) => Ok(ChangeStep::Transfer(successor.node)),
         // Only the new voter can succeed the leader, so promote it first and demote the leader
         // later.
@@ -421,6 +425,7 @@ mod tests {
     #[test]
     fn leader_transfers_before_it_loses_its_vote() {
         assert_eq!(step("VVV", "..l", votes(0, 1)), Ok(ChangeStep::Transfer(NodeId(2))));
+        assert_eq!(step("VVVVVV", "....fh", votes(0, 1)), Ok(ChangeStep::Transfer(NodeId(4))));
         assert_eq!(proposed_voters(step("VL", "..", votes(2, 1))), [1, 2]);
     }
 

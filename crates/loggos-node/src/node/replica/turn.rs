@@ -6,7 +6,7 @@ use loggos_paxos::{Input, Role};
 
 use super::Node;
 use crate::node::NodeFailure;
-use crate::node::room::unchosen_bytes_left;
+use crate::node::room::ReplicaFacts;
 
 impl Node {
     /// Recomputes how much the leader may admit from the members' free disk space and memory.
@@ -14,16 +14,12 @@ impl Node {
     pub(crate) fn update_room(&mut self, now: Instant) {
         if self.room.needs_update(&self.log) {
             self.upkeep.request();
-            let first_needed = self.machine().first_needed_slot();
-            let inflight_bytes = self.proposer.window.inflight_bytes();
-            let left = unchosen_bytes_left(self.options.log.segment_bytes, inflight_bytes);
-            self.room.update(
-                now,
-                (first_needed, left),
-                &mut self.core,
-                &mut self.log,
-                &mut self.peers,
-            );
+            let facts = ReplicaFacts {
+                first_needed: self.machine().first_needed_slot(),
+                segment_bytes: self.options.log.segment_bytes,
+                inflight_bytes: self.proposer.window.inflight_bytes(),
+            };
+            self.room.update(now, facts, &mut self.core, &mut self.log, &mut self.peers);
         }
     }
 
