@@ -7,7 +7,8 @@
 //! 2. From three quarters, stalled connections are closed, largest first ([`Budget::stalled`]).
 //!    Work that was refused resumes only below this mark. The last quarter thus stays free for new
 //!    requests, which would otherwise queue behind thousands of clients that will never read.
-//! 3. From seven eighths, large messages are refused, so that they leave room for ordinary ones.
+//! 3. From seven eighths, large messages are refused, and from fifteen sixteenths all but small
+//!    ones. Whoever holds more is thus refused first.
 //! 4. At the limit, a connection gets no more than [`ALLOWANCE_BYTES`].
 //!
 //! This crate is internal, and may change in any release.
@@ -30,6 +31,7 @@ pub const EXHAUSTED: &str = "the limit `client_memory` is reached: retry later, 
 
 /// A message, or all that one request holds, is large above this size.
 pub const ORDINARY_BYTES_MAX: usize = 4 << 20;
+const SMALL_BYTES_MAX: usize = 256 * 1024;
 
 /// The smallest budget. It fits the largest record twice.
 const BYTES_MIN: usize = 32 << 20;
@@ -88,7 +90,9 @@ impl Budget {
 
     /// How much may be used in all, once a charge has grown to `bytes`.
     fn limit_for(&self, bytes: usize) -> usize {
-        if bytes > ORDINARY_BYTES_MAX { self.bytes_max / 8 * 7 } else { self.bytes_max }
+        let sixteenths =
+            usize::from(bytes > SMALL_BYTES_MAX) + usize::from(bytes > ORDINARY_BYTES_MAX);
+        self.bytes_max - self.bytes_max / 16 * sixteenths
     }
 
     /// Whether replies shrink, and optional uses of memory stop.
@@ -218,16 +222,17 @@ impl Charge {
         }
     }
 
+    /// Whether this many more bytes are within the limit.
+    pub fn may_grow(&self, bytes: usize) -> bool {
+        let budget = self.account.budget();
+        self.account.is_allowed(bytes)
+            || budget.used_bytes() + bytes <= budget.limit_for(self.bytes + bytes)
+    }
+
     /// Adds `bytes` if they are within the limit, and returns whether it did.
     #[must_use]
     pub fn try_grow(&mut self, bytes: usize) -> bool {
-        let budget = self.account.budget();
-        let fits = self.account.is_allowed(bytes)
-            || budget.used_bytes() + bytes <= budget.limit_for(self.bytes + bytes);
-        if fits {
-            self.resize(self.bytes + bytes);
-        }
-        fits
+        self.may_grow(bytes).then(|| self.resize(self.bytes + bytes)).is_some()
     }
 }
 
@@ -253,6 +258,8 @@ mod tests {
         assert_eq!(budget.ration(MIB), MIB / 8);
         assert!(held.try_grow(12 * MIB) && !held.try_grow(MIB) && !budget.has_room(5 * MIB));
         assert!(budget.has_room(4 * MIB) && !budget.has_room_for_retry(1));
+        held.resize(94 * MIB);
+        assert!(!budget.has_room(MIB) && budget.has_room(SMALL_BYTES_MAX));
         held.resize(100 * MIB);
         assert!(modest.try_charge(MIB).is_none());
         let small = modest.try_charge(ALLOWANCE_BYTES);

@@ -34,6 +34,7 @@ pub(crate) struct BackendSetup<'a> {
     pub options: BackendOptions,
     pub groups: usize,
     pub connections_max: usize,
+    pub queue_bytes: Option<usize>,
     pub endpoint: MigrationEndpoint,
 }
 
@@ -53,10 +54,16 @@ pub(crate) trait Backend: Io + Sized + 'static {
 
 impl Backend for Uring {
     fn start(setup: BackendSetup<'_>) -> Result<(Uring, Waker, DrainStatus), RunError> {
-        let BackendSetup { data, lock, options, groups, connections_max, endpoint } = setup;
+        let BackendSetup { data, lock, options, groups, connections_max, queue_bytes, endpoint } =
+            setup;
         let BackendOptions { busy_poll_max, zero_copy_send, napi_poll_us, resolver } = options;
-        let options =
-            UringOptions { busy_poll_max, connections_max, resolver, ..Default::default() };
+        let options = UringOptions {
+            busy_poll_max,
+            connections_max,
+            queue_bytes,
+            resolver,
+            ..Default::default()
+        };
         let mut uring = Uring::new(Some(data), options).map_err(RunError::setup)?;
         if zero_copy_send {
             uring.enable_zero_copy_send();
@@ -91,18 +98,20 @@ impl Backend for Uring {
 
 impl Backend for Posix {
     fn start(setup: BackendSetup<'_>) -> Result<(Posix, Waker, DrainStatus), RunError> {
-        let BackendSetup { data, lock, options, groups, connections_max, endpoint } = setup;
+        let BackendSetup { data, lock, options, groups, connections_max, queue_bytes, endpoint } =
+            setup;
         let BackendOptions { busy_poll_max, zero_copy_send, napi_poll_us, resolver } = options;
         if zero_copy_send || napi_poll_us > 0 {
             tracing::warn!("--zero-copy-send and --napi-poll have no effect without io_uring");
         }
-        let options = PosixOptions {
+        let mut options = PosixOptions {
             busy_poll_max,
             connections_max,
             resolver,
             log_count: groups,
             ..Default::default()
         };
+        options.sockets.queue_bytes = queue_bytes;
         let mut posix = Posix::new(Some(data), options).map_err(RunError::setup)?;
         posix.hold_lock(lock).map_err(RunError::setup)?;
         posix.set_migration_endpoint(endpoint);

@@ -24,6 +24,6 @@ pub use assembly::{Bind, Host, NodePlan};
 pub use backend::BackendOptions;
 pub use error::RunError;
 pub use files::{FileBudget, files_wanted};
-pub use memory::{MEMORY_BYTES_MIN, available_bytes, client_memory};
+pub use memory::{MEMORY_BYTES_MIN, available_bytes, client_memory, socket_queue_bytes};
 pub use pipes::Pipes;
 pub use supervisor::{RunningNode, Stopper};

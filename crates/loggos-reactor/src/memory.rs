@@ -16,6 +16,9 @@ pub const MEMORY_BYTES_MIN: u64 = 8 * MIB as u64;
 const ROUND_COPIES: usize = 3;
 /// The memory that keys take while a checkpoint is written, in tenths of their size.
 const KEY_COST_TENTHS: usize = 22;
+/// About how many connections all ports admit together by default.
+const SOCKETS_MAX: usize = 16 * 1024;
+const SOCKET_QUEUE_BYTES_MIN: usize = 16 * 1024;
 
 /// The shares of a node's memory. All sizes except `key_bytes` are per group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -67,12 +70,22 @@ pub fn client_memory(bytes: Option<u64>) -> Budget {
     Budget::of_process(bytes.unwrap_or_else(available_bytes))
 }
 
+/// How much the kernel may queue for each stalled client. cgroup v2 charges that to the process.
+/// `None` if the process may use the whole host, because the kernel limits its sockets by that.
+pub fn socket_queue_bytes(clients: &Budget) -> Option<usize> {
+    let is_limited = clients.bytes_max() < Budget::of_process(host_bytes()).bytes_max();
+    is_limited.then(|| (clients.bytes_max() / SOCKETS_MAX).max(SOCKET_QUEUE_BYTES_MIN))
+}
+
+fn host_bytes() -> u64 {
+    let host = rustix::system::sysinfo();
+    host.totalram * u64::from(host.mem_unit)
+}
+
 /// The memory that the process may use: its cgroup's limit, or else the host's memory.
 pub fn available_bytes() -> u64 {
-    let host = rustix::system::sysinfo();
-    let host_bytes = host.totalram * u64::from(host.mem_unit);
     let cgroups = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
-    cgroup_limit(&cgroups, Path::new("/sys/fs/cgroup")).unwrap_or(u64::MAX).min(host_bytes)
+    cgroup_limit(&cgroups, Path::new("/sys/fs/cgroup")).unwrap_or(u64::MAX).min(host_bytes())
 }
 
 /// The lowest memory limit of the process's cgroup and its ancestors, in version 1 or 2.

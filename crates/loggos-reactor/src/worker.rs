@@ -137,6 +137,7 @@ impl<'a, B: Backend> Worker<'a, B> {
             options: plan.backend.clone(),
             groups: groups.len().max(1),
             connections_max: plan.group_connections_max * groups.len().max(1),
+            queue_bytes: crate::socket_queue_bytes(&plan.client_memory),
             endpoint,
         })?;
         wakers[usize::from(thread)].get_or_init(|| waker.clone());

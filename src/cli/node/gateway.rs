@@ -9,8 +9,9 @@ use std::time::Duration;
 use loggos_client::{ClientOptions, Compression};
 use loggos_gateway::{AllowedOrigin, Api, ExtraOptions, Gateway, GatewayOptions, HttpsOptions};
 use loggos_kafka::KafkaGateway;
-use loggos_reactor::Pipes;
+use loggos_reactor::{Pipes, socket_queue_bytes};
 use loggos_security::{Credentials, Reloader};
+use loggos_sys::shared::limit_queues;
 use loggos_tls::Protection;
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
@@ -220,7 +221,8 @@ fn start(
 ) -> Result<Gateways, CliError> {
     let start = |(api, listener)| {
         let options = GatewayOptions { api, ..options.clone() };
-        let gateway = Gateway::start_with(listener, options, extra.clone())
+        let gateway = limit_queues(&listener, socket_queue_bytes(&extra.memory))
+            .and_then(|()| Gateway::start_with(listener, options, extra.clone()))
             .map_err(|error| CliError::failed(format!("cannot start the HTTP gateway: {error}")))?;
         match api {
             Api::Http => info!(http = %gateway.address(), "serving HTTP"),

@@ -5,6 +5,8 @@ use std::net::TcpListener;
 use loggos_client::NodeId;
 use loggos_gateway::{ExtraOptions, GatewayOptions, HttpsOptions};
 use loggos_kafka::{KafkaGateway, KafkaOptions, TlsOptions};
+use loggos_reactor::socket_queue_bytes;
+use loggos_sys::shared::limit_queues;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tracing::{info, warn};
 
@@ -70,8 +72,12 @@ impl KafkaPort {
             is_required,
             verifies_clients,
         };
-        let addresses =
-            Vec::from_iter([&self.first].into_iter().chain(&self.more).map(|(_, at)| at.clone()));
+        let cannot = |error| CliError::failed(format!("cannot start the Kafka gateway: {error}"));
+        let mut addresses = Vec::new();
+        for (listener, at) in [&self.first].into_iter().chain(&self.more) {
+            limit_queues(listener, socket_queue_bytes(&extra.memory)).map_err(cannot)?;
+            addresses.push(at.clone());
+        }
         let (first, advertised) = self.first;
         let options = KafkaOptions {
             targets: others.targets.clone(),
@@ -89,9 +95,7 @@ impl KafkaPort {
             tls: others.https.clone().map(tls),
         };
         let gateway = KafkaGateway::start_with_listeners(first, self.more, options);
-        let gateway = gateway.map_err(|error| {
-            CliError::failed(format!("cannot start the Kafka gateway: {error}"))
-        })?;
+        let gateway = gateway.map_err(cannot)?;
         for (host, port) in addresses {
             info!(%host, port, connections_max, "serving Kafka");
         }

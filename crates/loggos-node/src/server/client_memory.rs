@@ -55,7 +55,7 @@ impl ClientMemory {
     pub(super) fn update(&self, charge: &mut Option<Charge>, holding: Holding) -> bool {
         let charge = charge.get_or_insert_with(|| self.budget.account().charge(0));
         let bytes = if holding.bytes > ALLOWANCE_BYTES { holding.bytes } else { 0 };
-        let fits = bytes <= charge.bytes() || self.budget.has_room(bytes - charge.bytes());
+        let fits = bytes <= charge.bytes() || charge.may_grow(bytes - charge.bytes());
         charge.resize(bytes);
         charge.account().note_progress(holding.decoded_bytes);
         fits

@@ -29,7 +29,7 @@ pub use offloaded::Offloaded;
 pub use overwrites::overwrite_in_place;
 pub use random::random_u128;
 pub use resolver::Resolver;
-pub use socket_options::SocketOptions;
+pub use socket_options::{SocketOptions, limit_queues};
 pub use storage::DirectStorage;
 pub use storage::FILES_MAX;
 pub use waker::Waker;

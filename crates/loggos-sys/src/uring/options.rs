@@ -28,6 +28,9 @@ pub struct UringOptions {
     pub send_buffer_bytes: Option<usize>,
     /// SO_RCVBUF in bytes; `None` leaves the kernel's own tuning.
     pub recv_socket_bytes: Option<usize>,
+    /// About how much the kernel holds, in each direction, for an accepted connection that has
+    /// stalled. `None` leaves the kernel's own limits, which are megabytes.
+    pub queue_bytes: Option<usize>,
     /// Whether a durable write uses `RWF_DSYNC` or a separate flush.
     pub log_sync: LogSync,
     /// The longest time that a turn polls the ring before it sleeps. Zero disables polling. An idle
@@ -44,6 +47,7 @@ impl UringOptions {
             send_timeout: self.send_timeout,
             send_buffer_bytes: self.send_buffer_bytes,
             recv_socket_bytes: self.recv_socket_bytes,
+            queue_bytes: self.queue_bytes,
         }
     }
 
@@ -66,6 +70,7 @@ impl Default for UringOptions {
             send_timeout: Duration::from_secs(10),
             send_buffer_bytes: None,
             recv_socket_bytes: None,
+            queue_bytes: None,
             log_sync: LogSync::Dsync,
             busy_poll_max: UringOptions::BUSY_POLL_DEFAULT,
             resolver: Resolver::default(),
