@@ -14,7 +14,9 @@ use std::collections::BTreeSet;
 
 use loggos_base::memory::BUFFER_BYTES_MAX;
 use loggos_base::{Batch, Instant, NodeId, Slot};
-use loggos_log::{GroupRoom, Log, RESERVED_ENTRY_BYTES, RoomLevel, entry_cost, layout_bytes_max};
+use loggos_log::{
+    GroupRoom, Log, LogOptions, RESERVED_ENTRY_BYTES, RoomLevel, entry_cost, layout_bytes_max,
+};
 use loggos_paxos::{Core, DiskRoom};
 use loggos_state::stated_counts;
 
@@ -50,9 +52,9 @@ pub(super) struct QuorumRoom {
 
 /// What [`QuorumRoom::update`] needs to know of this member.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct ReplicaFacts {
+pub(super) struct ReplicaFacts<'a> {
     pub first_needed: Slot,
-    pub segment_bytes: u64,
+    pub options: &'a LogOptions,
     pub inflight_bytes: usize,
 }
 
@@ -110,7 +112,7 @@ impl QuorumRoom {
     pub(super) fn update(
         &mut self,
         now: Instant,
-        ReplicaFacts { first_needed, segment_bytes, inflight_bytes }: ReplicaFacts,
+        ReplicaFacts { first_needed, options, inflight_bytes }: ReplicaFacts<'_>,
         core: &mut Core<Batch>,
         log: &mut Log,
         peers: &mut Peers,
@@ -169,9 +171,7 @@ impl QuorumRoom {
             bytes.filter(|_| log.admits_appends()).map(|bytes| log.appended_bytes() + bytes)
         };
         self.room_limit = limit(bytes);
-        // If another member fails, a full one must store all that is in flight before a repair can
-        // be chosen. Its reserve is most of a segment.
-        let inflight_max = Some(segment_bytes / 4)
+        let inflight_max = Some(inflight_bytes_max(options))
             .filter(|max| may_have_full_member && *max < config.window_bytes_max as u64);
         let inflight_left = inflight_max.map(|max| max.saturating_sub(inflight_bytes as u64));
         self.append_limit = limit(bytes.into_iter().chain(inflight_left).min());
@@ -298,6 +298,14 @@ impl QuorumRoom {
             || (is_needed && core.leader() == Some(*source) && has_space());
         helps.then_some(*source)
     }
+}
+
+/// How much may be in flight beside a full member. If another member fails, the full one must store
+/// all of it before a repair can be chosen. Its reserve is over half a segment, but the last request
+/// can exceed the limit by one entry, and the end of a segment can waste another.
+fn inflight_bytes_max(options: &LogOptions) -> u64 {
+    let margin = 2 * options.entry_bytes_max as u64;
+    (options.segment_bytes / 2).saturating_sub(margin).max(options.segment_bytes / 16)
 }
 
 #[cold]

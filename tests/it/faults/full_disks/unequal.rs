@@ -89,9 +89,13 @@ fn one_full_member_is_reported_and_gets_its_room_back() {
 #[test]
 fn a_full_member_can_store_what_was_in_flight_when_another_one_failed() {
     let Some(mut small) = start([48, 128, 128], loggos) else { return };
-    let writers = [(); 8].map(|()| small.cluster.client());
+    let (client, writers) =
+        (small.cluster.client(), [(); 8].map(|()| small.cluster.default_client()));
     for number in 0..50 {
-        writers[number as usize % 8].append(&[record(number)]).expect("a quorum has room");
+        client.append(&[record(number)]).expect("a quorum has room");
+    }
+    for writer in &writers {
+        wait_for("a writer has found the leader", || writer.append(&["small"]).ok());
     }
     wait_for("the small disk is full", || is_full(&small.cluster.nodes[0]).then_some(()));
     (0..2).for_each(|index| small.cluster.kill_node(index));
@@ -102,7 +106,6 @@ fn a_full_member_can_store_what_was_in_flight_when_another_one_failed() {
     });
 
     small.cluster.start_node(0);
-    let client = small.cluster.client();
     wait_for("a trim is chosen", || client.trim(Position(1), None).ok());
 }
 

@@ -16,7 +16,7 @@ impl Node {
             self.upkeep.request();
             let facts = ReplicaFacts {
                 first_needed: self.machine().first_needed_slot(),
-                segment_bytes: self.options.log.segment_bytes,
+                options: &self.options.log,
                 inflight_bytes: self.proposer.window.inflight_bytes(),
             };
             self.room.update(now, facts, &mut self.core, &mut self.log, &mut self.peers);
