@@ -73,7 +73,7 @@ impl Query {
             if let Some(topic) = topic.filter(|it| it.id == offsets.topic_id)
                 && !offsets.partitions.is_empty()
             {
-                // Sarama repeats this epoch in all its commits, which an old one would make outdated.
+                // Sarama repeats this epoch in its commits, so an old one would outdate them all.
                 for (index, old) in &mut offsets.partitions {
                     let end = topic.diverges_at(*index, old.leader_epoch);
                     if topic.leader_epoch_min() > 0

@@ -34,7 +34,7 @@ pub(super) struct QuorumRoom {
     /// The quorum has room until [`Log::appended_bytes`] reaches this. `None` if requests need not
     /// wait, because there is plenty of room, or none at all.
     room_limit: Option<u64>,
-    /// Requests wait beyond this. It is below `room_limit` if a full member limits what is in flight.
+    /// Requests wait beyond this. Beside a full member, it may be below `room_limit`.
     append_limit: Option<u64>,
     /// The size of the last oversized append that was refused, until there is space for it.
     refused_bytes: Cell<Option<usize>>,
@@ -301,8 +301,8 @@ impl QuorumRoom {
 }
 
 /// How much may be in flight beside a full member. If another member fails, the full one must store
-/// all of it before a repair can be chosen. Its reserve is over half a segment, but the last request
-/// can exceed the limit by one entry, and the end of a segment can waste another.
+/// all of it before a repair can be chosen. Its reserve is over half a segment, but the last
+/// request can exceed the limit by one entry, and the end of a segment can waste another.
 fn inflight_bytes_max(options: &LogOptions) -> u64 {
     let margin = 2 * options.entry_bytes_max as u64;
     (options.segment_bytes / 2).saturating_sub(margin).max(options.segment_bytes / 16)

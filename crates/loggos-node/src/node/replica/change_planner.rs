@@ -96,7 +96,13 @@ impl ChangePlanner<'_> {
         let progress = |node| self.progress_of(now, node);
         let step =
             next_step(&current, (change, if_epoch), (self.core.id(), cancels_move), &progress);
-        step.map_err(Rejection::Change)
+        let node_of = |replica| self.options.identity.node_of(replica);
+        step.map_err(|refusal| match refusal {
+            ChangeRefusal::NeedsHung(replica) => ChangeRefusal::NeedsHung(node_of(replica)),
+            ChangeRefusal::NeedsFull(replica) => ChangeRefusal::NeedsFull(node_of(replica)),
+            other => other,
+        })
+        .map_err(Rejection::Change)
     }
 
     /// The configuration in force, if this replica leads it.
