@@ -265,11 +265,14 @@ impl Promises {
             self.transfers.sent(node, to, &message);
             if let Message::TimeoutNow { release, chosen, .. } = &message {
                 found.timeout_now = true;
-                let accepted = &self.nodes[usize::from(to.0) - 1].accepted;
+                // The leader cannot know that its successor has just restarted on a damaged disk.
+                let successor = &self.nodes[usize::from(to.0) - 1];
+                let mut accepted = successor.lost.clone();
+                accepted.extend(&successor.accepted);
                 self.transfers.timeout_now_sent(
                     (release.ballot, *chosen),
                     to,
-                    accepted,
+                    &accepted,
                     coverage,
                 )?;
             }
