@@ -7,8 +7,8 @@
 //! 2. From three quarters, stalled connections are closed, largest first ([`Budget::stalled`]).
 //!    Work that was refused resumes only below this mark. The last quarter thus stays free for new
 //!    requests, which would otherwise queue behind thousands of clients that will never read.
-//! 3. From seven eighths, large messages are refused, and from fifteen sixteenths all but small
-//!    ones. Whoever holds more is thus refused first.
+//! 3. From seven eighths, large messages are refused. From fifteen sixteenths, only small ones are
+//!    admitted. The clients that hold the most are thus refused first.
 //! 4. At the limit, a connection gets no more than [`ALLOWANCE_BYTES`].
 //!
 //! This crate is internal, and may change in any release.

@@ -179,7 +179,7 @@ fn required_move(layout: &Layout<'_>, group: usize) -> Result<Option<Proposal>, 
     if voters.len() < wanted {
         return replace(None, MoveReason::Repair);
     }
-    // Without the leaver, the voters with room must still be a majority. Or else a full one goes.
+    // If the voters with room would be no majority without the leaver, a full voter leaves first.
     let full_instead_of = |leaver: Option<usize>| {
         let with_room = voters.iter().filter(|node| !layout.is_full(group, **node)).count();
         let is_needed = leaver.is_some_and(|node| !layout.is_full(group, node))

@@ -71,7 +71,7 @@ pub fn client_memory(bytes: Option<u64>) -> Budget {
 }
 
 /// How much the kernel may queue for each stalled client. cgroup v2 charges that to the process.
-/// `None` if the process may use the whole host, because the kernel limits its sockets by that.
+/// `None` if the process may use the whole host, because the kernel's own limits then suffice.
 pub fn socket_queue_bytes(clients: &Budget) -> Option<usize> {
     let is_limited = clients.bytes_max() < Budget::of_process(host_bytes()).bytes_max();
     is_limited.then(|| (clients.bytes_max() / SOCKETS_MAX).max(SOCKET_QUEUE_BYTES_MIN))

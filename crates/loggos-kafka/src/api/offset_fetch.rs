@@ -73,7 +73,8 @@ impl Query {
             if let Some(topic) = topic.filter(|it| it.id == offsets.topic_id)
                 && !offsets.partitions.is_empty()
             {
-                // Sarama repeats this epoch in its commits, so an old one would outdate them all.
+                // Sarama copies the fetched epoch into all its commits. With an epoch from before a
+                // restore, those commits would be dropped as outdated.
                 for (index, old) in &mut offsets.partitions {
                     let end = topic.diverges_at(*index, old.leader_epoch);
                     if topic.leader_epoch_min() > 0
