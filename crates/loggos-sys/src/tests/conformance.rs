@@ -4,14 +4,13 @@
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::path::Path;
-use std::time::Duration;
 
 use loggos_io::{Event, Wait};
 use loggos_testkit::conformance::{Fixture, NODE, ProcessEnd, THREADS};
 use tempfile::TempDir;
 
 use super::Backend;
-use crate::shared::lock::lock_within;
+use super::death::lock_at_once;
 use crate::shared::migration::MIGRATIONS_MAX;
 use crate::shared::{DirLock, Resolver, migration_endpoints};
 use crate::uring::tests::support::disk_dir;
@@ -41,7 +40,7 @@ impl<B: Backend> Loops<B> {
     /// Starts the loop of [`NODE`], which holds the directory's lock until its last operation is
     /// over.
     fn open_dir(&mut self) {
-        let lock = lock_within(self.dir.path(), Duration::ZERO).expect("nobody uses it any more");
+        let lock = lock_at_once(self.dir.path()).expect("nobody uses it any more");
         let files = self.dir.path().join(FILES);
         let mut node: B = start(self.world, Some(&files));
         node.hold_lock(&lock);

@@ -4,6 +4,7 @@ use std::io::{BufRead, BufReader, Write as _};
 use std::path::Path;
 use std::process::{Command, Stdio};
 use std::rc::Rc;
+use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 use loggos_base::BlockPool;
@@ -11,7 +12,7 @@ use loggos_io::{FileOptions, Storage, Sync, Token, Wait, WritePart};
 
 use super::Backend;
 use crate::shared::lock::{LockError, lock_within};
-use crate::shared::{DirectStorage, Resolver, lock_data_dir};
+use crate::shared::{DirLock, DirectStorage, Resolver, lock_data_dir};
 use crate::uring::tests::support::{TEST_TIMEOUT, disk_dir, filled, zeroed_file};
 
 /// The size and number of the child's writes, which keep the disk busy for tens of milliseconds
@@ -22,17 +23,26 @@ const PART_BYTES: usize = 1 << 20;
 /// The number of parts at the end of the file that `probe` samples.
 const PARTS_PROBED: usize = 16;
 
-const NO_WAIT: Duration = Duration::ZERO;
+/// Held while a child process starts. Until it runs its program, a child has a copy of every file
+/// that any test has open, and so keeps their locks.
+static STARTING_A_CHILD: Mutex<()> = Mutex::new(());
 
 /// The environment variable that passes the data directory to a child process.
 const CHILD_DIR: &str = "LOGGOS_TEST_CHILD_DIR";
 /// The line that a child prints once its writes are in flight.
 const READY: &str = "the writes are in flight";
 
+/// Locks the directory without waiting for its last user.
+pub(super) fn lock_at_once(dir: &Path) -> Result<DirLock, LockError> {
+    let _no_child_starts = STARTING_A_CHILD.lock().unwrap();
+    lock_within(dir, Duration::ZERO)
+}
+
 /// Starts the test `child_process_to_be_killed` of a module in a process of its own, waits until
 /// its writes are in flight, kills it, and waits for its end. Returns the line that it has printed.
 fn kill_a_child_with_writes_in_flight(module: &str, dir: &Path) -> String {
     let (_crate, module) = module.split_once("::").expect("the path starts with the crate");
+    let starting = STARTING_A_CHILD.lock().unwrap();
     let mut child = Command::new(std::env::current_exe().unwrap())
         .arg(format!("{module}::child_process_to_be_killed"))
         .args(["--exact", "--ignored", "--nocapture", "--test-threads=1"])
@@ -41,7 +51,10 @@ fn kill_a_child_with_writes_in_flight(module: &str, dir: &Path) -> String {
         .stdout(Stdio::piped())
         .spawn()
         .expect("this very test program can be started");
-    let output = BufReader::new(child.stdout.take().unwrap());
+    let mut output = BufReader::new(child.stdout.take().unwrap());
+    // `spawn` can return before the copies are closed, but the child's first output comes after.
+    output.fill_buf().unwrap();
+    drop(starting);
     let ready = output.lines().map_while(Result::ok).find(|line| line.contains(READY));
     child.kill().unwrap();
     child.wait().unwrap();
@@ -57,10 +70,10 @@ pub(crate) fn lock_is_held_after_its_file_is_closed<B: Backend>() {
     let mut io = B::start(0, Some(dir.path()), Resolver::default());
     io.hold_lock(&lock);
     drop(lock);
-    let refused = lock_within(dir.path(), NO_WAIT).unwrap_err();
+    let refused = lock_at_once(dir.path()).unwrap_err();
     assert!(matches!(refused, LockError::InUse { .. }), "{refused}");
     drop(io);
-    lock_within(dir.path(), NO_WAIT).expect("a clean end releases it at once");
+    lock_at_once(dir.path()).expect("a clean end releases it at once");
 }
 
 pub(crate) fn lock_of_a_killed_process_outlives_its_writes<B: Backend>(module: &str) {

@@ -2,7 +2,6 @@
 //! memory while the loop is dropped.
 
 use std::fs::File;
-use std::os::unix::fs::FileTypeExt as _;
 use std::rc::Rc;
 
 use loggos_base::BlockPool;
@@ -20,8 +19,7 @@ const HANGING: u64 = 20;
 fn durable_write_overtakes_operations_that_hang() {
     let dir = disk_dir();
     let pipe = dir.path().join("pipe");
-    let made = std::process::Command::new("mkfifo").arg(&pipe).status().expect("mkfifo is there");
-    assert!(made.success() && pipe.metadata().unwrap().file_type().is_fifo());
+    rustix::fs::mkfifoat(rustix::fs::CWD, &pipe, rustix::fs::Mode::RWXU).unwrap();
     let mut posix = posix_in(&dir, PosixOptions::default());
     let file = posix.open("written", FileOptions::CreateNew).unwrap();
     for token in 0..HANGING {
