@@ -100,22 +100,33 @@ impl CommittedTopics {
 
 impl OffsetCommit {
     async fn commit(&mut self, caller: &Caller) -> Result<(), Code> {
-        let shard = shard(caller, &self.group)?;
+        let of_group @ (shard, group) = (shard(caller, &self.group)?, self.group.as_str());
         let mut offsets = self.topics.accept(caller).await?;
-        let outdated =
-            outdated_offsets::find(caller, (shard, &self.group), &self.claim, &offsets).await?;
+        let outdated = outdated_offsets::find(caller, of_group, &self.claim, &offsets).await?;
+        let fallbacks = outdated_offsets::fallbacks(caller, of_group, &outdated, &offsets).await?;
         // A member gets no error, because it would join again, and might then repeat the offset for
-        // as long as the partition is quiet. Its group keeps the earlier offset.
+        // as long as the partition is quiet.
         let code = (self.claim.generation < 0).then_some(Code::UnknownMemberId);
         self.topics.leave_out(&outdated, code, &mut offsets);
-        shard.commit(&self.group, self.claim.clone(), offsets).await
+        let result = shard.commit(group, self.claim.clone(), offsets).await;
+        if fallbacks.is_empty() {
+            return result;
+        }
+        // A member that the group has lost can still leave them, until another one joins.
+        let claim = if result.is_ok() { self.claim.clone() } else { outsider() };
+        result.and(shard.commit(group, claim, fallbacks).await)
     }
+}
+
+/// The claim of a client that is no member.
+pub(super) fn outsider() -> Claim {
+    Claim { generation: -1, ..Claim::default() }
 }
 
 impl Call for OffsetCommit {
     fn decode(input: &mut Reader) -> Decoded<Self> {
         let (group, claim) = (input.string()?, input.since(1, |input| read_claim(input, 7))?);
-        let claim = claim.unwrap_or(Claim { generation: -1, ..Claim::default() });
+        let claim = claim.unwrap_or_else(outsider);
         if (2..=4).contains(&input.version) {
             let _retention_ms = input.i64()?;
         }

@@ -59,10 +59,38 @@ pub(super) async fn find(
         tracing::warn!(
             group,
             "not storing an offset that may have been read before a restore, a recovery or the \
-             topic's deletion; restart the consumer, or set the offset with `loggos kafka seek`"
+             topic's deletion; check the group's offsets, and set them with `loggos kafka seek`"
         );
     }
     Ok(partitions_of(&outdated))
+}
+
+/// The first reused offsets of the `outdated` partitions for which the group has none. Without one,
+/// its next consumer would follow `auto.offset.reset`, and might skip the new records.
+pub(super) async fn fallbacks(
+    caller: &Caller,
+    (shard, group): (&Shard, &str),
+    outdated: &Partitions,
+    offsets: &OffsetsByTopic,
+) -> Result<OffsetsByTopic, Code> {
+    let mut fallbacks = OffsetsByTopic::new();
+    if outdated.is_empty() {
+        return Ok(fallbacks);
+    }
+    let stored = shard.fetch(group, Some(outdated.clone())).await?;
+    for Doubtful { topic: name, index, end, .. } in beyond_divergence(caller, offsets) {
+        if outdated.get(name).is_some_and(|indexes| indexes.contains(&index))
+            && let Some(topic) = caller.app.topics.cached(name)
+            && let old = stored.get(name).filter(|old| old.topic_id == topic.id)
+            && old.is_none_or(|old| !old.partitions.contains_key(&index))
+        {
+            let (leader_epoch, metadata) = (topic.record_epoch(), String::new());
+            let of_topic = fallbacks.entry(name.to_owned()).or_default();
+            of_topic.topic_id = topic.id;
+            of_topic.partitions.insert(index, Offset { offset: end, leader_epoch, metadata });
+        }
+    }
+    Ok(fallbacks)
 }
 
 /// Notes that a member has asked where to resume. Others who ask may only be monitoring the group.

@@ -39,6 +39,30 @@ fn fetch(broker: &str, offset: i64, leader_epoch: i32) -> Result<i32, i16> {
     if code == 0 { Ok(first.i64().and(first.i32()).and(first.i32()).unwrap()) } else { Err(code) }
 }
 
+/// Fetches like kafka-python, with the epoch of its last record. Returns the partition's error.
+fn fetch_after_record(broker: &str, offset: i64, record_epoch: i32) -> i16 {
+    let mut response = Kafka::connect(broker).call(1, 12, |out| {
+        [-1, 0, 1, i32::MAX].into_iter().for_each(|field| out.i32(field));
+        out.i8(0);
+        [0, -1].into_iter().for_each(|session| out.i32(session));
+        out.structs(["t"], |out, name| {
+            out.string(name);
+            out.structs([0], |out, index| {
+                [index, -1].into_iter().for_each(|field| out.i32(field));
+                out.i64(offset);
+                out.i32(record_epoch);
+                out.i64(-1);
+                out.i32(i32::MAX);
+            });
+        });
+        out.empty_array();
+        out.string("");
+    });
+    _ = (response.i32(), response.i16(), response.i32());
+    _ = (response.array(Reader::string), response.array(Reader::i32));
+    response.i16().unwrap()
+}
+
 /// Asks OffsetForLeaderEpoch about partition 0 of `t`.
 fn end_of(broker: &str, epoch: i32) -> i64 {
     let mut response = Kafka::connect(broker).call(23, 2, |out| {
@@ -209,4 +233,31 @@ fn a_topic_that_is_created_again_has_none_of_the_earlier_records() {
     let (mut consumer, _) = Consumer::at_coordinator(&brokers, "g");
     let results = [first, second, of_apache_kafka].map(|it| consumer.commit_with_epoch(5, it));
     assert_eq!(results, [Err(Code::UnknownMemberId.into()), Ok(()), Ok(())]);
+
+    let fetches = [(3, first), (0, first), (3, second), (3, of_apache_kafka)];
+    let codes = fetches.map(|(offset, epoch)| fetch_after_record(&brokers[0], offset, epoch));
+    assert_eq!(codes, [Code::FencedLeaderEpoch.into(), 0, 0, 0]);
+
+    let (mut member, _) = Consumer::at_coordinator(&brokers, "without offsets");
+    member.join().unwrap();
+    assert_eq!(member.commit_with_epoch(3, first), Ok(()));
+    assert_eq!(member.fetch("t"), Ok((0, String::new())), "else `latest` would skip five records");
+}
+
+#[test]
+fn a_group_that_is_newer_than_the_backup_resumes_at_the_first_reused_offset() {
+    let (cluster, brokers) = start(1, &[]);
+    Kafka::connect(&brokers[0]).create_topic("t", 1);
+    assert_eq!(produce_at_leader(&brokers, &records(10)), Ok(0));
+    let (folder, old_epoch) = (scratch_dir(), Seen::at(&brokers[0]).record_epoch);
+    cluster.command(&format!("backup --to {}/set", folder.path().display())).unwrap();
+    let (mut member, _) = Consumer::at_coordinator(&brokers, "g");
+    member.join().unwrap();
+
+    let (restored, brokers) = start(1, &[]);
+    restored.command(&format!("restore --from {}/set", folder.path().display())).unwrap();
+    assert_eq!(produce_at_leader(&brokers, &records(15)), Ok(10));
+    member.kafka = Consumer::at_coordinator(&brokers, "g").0.kafka;
+    assert!(member.commit_with_epoch(20, old_epoch).is_err(), "the group has lost its member");
+    assert_eq!(member.fetch("t"), Ok((10, String::new())));
 }
