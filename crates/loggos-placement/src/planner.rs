@@ -121,21 +121,23 @@ pub(crate) fn plan(map: &mut ClusterMap, facts: &Facts) -> bool {
     is_balancing_deferred
 }
 
-/// Removes the members on nodes that `loggos recover` has left out of the map.
+/// Removes the members on nodes that `loggos recover` has left out of the map. Beside a full or
+/// hung voter, a group has no quorum without a further one, so they are replaced instead.
 fn remove_abandoned(map: &mut ClusterMap, facts: &Facts) {
-    let is_unknown = |id: &NodeId| map.nodes.iter().all(|node| node.id != *id);
-    for (placement, group) in map.groups.iter_mut().zip(&facts.groups) {
-        if let Some(GroupFacts { next_id: id, learner, .. }) = *group
-            && let from @ Some(_) = placement.nodes.iter().copied().chain(learner).find(is_unknown)
+    for group in 0..map.groups.len() {
+        let is_unknown = |id: &NodeId| map.nodes.iter().all(|node| node.id != *id);
+        let placement = &map.groups[group];
+        if placement.pending.is_none()
+            && let Some(GroupFacts { next_id: id, learner, full, hung, .. }) = facts.group(group)
+            && let Some(from) = placement.nodes.iter().copied().chain(*learner).find(is_unknown)
         {
             let reason = MoveReason::Repair;
-            placement.pending.get_or_insert(Move {
-                id,
-                from,
-                to: None,
-                reason,
-                is_cancelled: false,
-            });
+            let is_needed = placement.nodes.contains(&from) && full.len() + hung.len() > 0;
+            let target =
+                is_needed.then(|| Layout::new(map, facts).best_target(group, None, reason));
+            let to = target.and_then(Result::ok).map(|node| map.nodes[node].id);
+            map.groups[group].pending =
+                Some(Move { id: *id, from: Some(from), to, reason, is_cancelled: false });
         }
     }
 }

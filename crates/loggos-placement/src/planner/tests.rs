@@ -267,6 +267,18 @@ fn full_voter_leaves_a_shrinking_group_first_only_if_the_majority_needs_that() {
 }
 
 #[test]
+fn abandoned_voter_is_replaced_beside_a_full_one() {
+    for (full, to) in [(vec![], None), (vec![NodeId(2)], Some(NodeId(4)))] {
+        let mut world = World::new("----", 1);
+        world.map.nodes.remove(2);
+        world.facts.groups[0].as_mut().unwrap().full = full;
+        plan(&mut world.map, &world.facts);
+        let plan = world.map.groups[0].pending.unwrap();
+        assert_eq!((plan.from, plan.to), (Some(NodeId(3)), to));
+    }
+}
+
+#[test]
 fn full_disk_is_relieved_and_not_filled_again() {
     let mut world = World::settled("----", 32);
     world.set_free(1, 0);
