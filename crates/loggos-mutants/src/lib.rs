@@ -531,6 +531,12 @@ mutants! {
     /// A replica honours a leader lease that a transfer has released. It then ignores the campaign
     /// with which the new leader completes a move.
     ReleasedGrantKept = 16 "released-grant-kept",
+    /// Every change waits for an established epoch, which a dead voter beside a full one prevents.
+    RepairAwaitsFullVoter = 16 "repair-awaits-full-voter",
+    /// A damaged entry of a chosen slot truncates the log, although a peer could supply it.
+    ChosenDamageTruncates = 16 "chosen-damage-truncates",
+    /// A move keeps the old replica until even a full or hung voter has all records.
+    MoveAwaitsFullVoter = 16 "move-awaits-full-voter",
 
     // ---- transactions ----
     /// A log's first undecided record counts as stable.

@@ -252,8 +252,21 @@ mod tests {
         assert!(matches!(&hunt.caught, Some(Detection::Seed(_, why)) if is_lost(why)), "{hunt:?}");
     }
 
+    #[test]
+    fn repairs_that_a_second_fault_stops_are_caught() {
+        use Mutant::{ChosenDamageTruncates, MoveAwaitsFullVoter, RepairAwaitsFullVoter};
+        assert_caught_within(
+            300,
+            &[RepairAwaitsFullVoter, ChosenDamageTruncates, MoveAwaitsFullVoter],
+        );
+    }
+
     fn assert_caught(mutants: &[Mutant]) {
-        for hunt in hunt_all(mutants, 1, BUDGET, SAMPLE, &Limits::default(), &|_| {}) {
+        assert_caught_within(BUDGET, mutants);
+    }
+
+    fn assert_caught_within(seeds: u64, mutants: &[Mutant]) {
+        for hunt in hunt_all(mutants, 1, seeds, SAMPLE, &Limits::default(), &|_| {}) {
             println!("{}: {} seeds", hunt.mutant.name(), hunt.seeds);
             assert!(hunt.caught.is_some() && hunt.decisions > 0, "{hunt:?}");
         }
