@@ -172,3 +172,15 @@ impl Drop for RecvChunk {
         self.pool.give_back(self.id);
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn ring_starts_a_page_of_any_size() {
+        for page in [4 << 10, 16 << 10, 64 << 10] {
+            assert!(entries_layout(1).align().is_multiple_of(page));
+        }
+    }
+}
