@@ -130,6 +130,8 @@ fn a_leader_whose_disk_hangs_is_followed_by_another_and_comes_back() {
     let next =
         wait_for("another leader", || loaded.cluster.leader().filter(|next| *next != leader));
     assert_ne!(next, leader);
+    let listed = || loaded.cluster.command("member list").ok();
+    wait_for("the disk is reported", || listed().filter(|text| text.contains("disk-stalled")));
     loaded.disks[leader].go_on();
     // It may have ended because of that, and is started again then, as a supervisor would.
     let node = &mut loaded.cluster.nodes[leader];

@@ -77,6 +77,8 @@ fn one_full_member_is_reported_and_gets_its_room_back() {
     assert!(status.contains("degraded: 3 of 3 votes, no other member may fail"), "{status}");
     assert!(status.contains("danger: node 1: it has no disk space"), "{status}");
     cluster.command("status --check healthy").expect_err("one member is full");
+    let members = cluster.command("member list").expect("it is available");
+    assert_eq!(members.matches("disk-full").count(), 1, "{members}");
 
     client.trim(Position(48), None).expect("a quorum has room");
     wait_for("all have room", || cluster.command("status --check healthy").ok());
