@@ -3,7 +3,8 @@
 //! Each connection has an [`Account`], and each of its buffers a [`Charge`]. As the [`Budget`]
 //! fills, the ports respond in four steps:
 //!
-//! 1. From one half, replies shrink ([`Budget::ration`]).
+//! 1. From one half, replies shrink ([`Budget::ration`]), and connections that have long been
+//!    silent are closed.
 //! 2. From three quarters, stalled connections are closed, largest first ([`Budget::stalled`]).
 //!    Work that was refused resumes only below this mark. The last quarter thus stays free for new
 //!    requests, which would otherwise queue behind thousands of clients that will never read.
@@ -11,14 +12,17 @@
 //!    admitted. The clients that hold the most are thus refused first.
 //! 4. At the limit, a connection gets no more than [`ALLOWANCE_BYTES`].
 //!
+//! What a well-behaved client keeps while it is idle, such as a watch, is [`Lasting`]. That never
+//! counts as a stall, and is limited to a quarter of the budget instead.
+//!
 //! This crate is internal, and may change in any release.
 
 #![forbid(unsafe_code)]
 
 use std::cmp::Reverse;
 use std::sync::Arc;
-use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicU32, AtomicUsize};
 use std::time::Duration;
 
 /// What a connection may always hold, so that small requests work while the budget is full.
@@ -32,6 +36,8 @@ pub const EXHAUSTED: &str = "the limit `client_memory` is reached: retry later, 
 /// A message, or all that one request holds, is large above this size.
 pub const ORDINARY_BYTES_MAX: usize = 4 << 20;
 const SMALL_BYTES_MAX: usize = 256 * 1024;
+/// After this many sweeps without any progress, a connection has long been silent.
+const SILENT_SWEEPS: u32 = 10;
 
 /// The smallest budget. It fits the largest record twice.
 const BYTES_MIN: usize = 32 << 20;
@@ -44,6 +50,8 @@ const CONNECTION_BYTES: usize = 64 * 1024;
 pub struct Budget {
     bytes_max: usize,
     used: Arc<AtomicUsize>,
+    /// The part of `used` that is [`Lasting`].
+    lasting: Arc<AtomicUsize>,
 }
 
 impl Default for Budget {
@@ -55,7 +63,8 @@ impl Default for Budget {
 impl Budget {
     /// The clients' quarter of a process's memory.
     pub fn of_process(memory_bytes: u64) -> Budget {
-        Budget { bytes_max: (memory_bytes as usize / 4).max(BYTES_MIN), used: Arc::default() }
+        let [used, lasting] = Default::default();
+        Budget { bytes_max: (memory_bytes as usize / 4).max(BYTES_MIN), used, lasting }
     }
 
     /// False for the default.
@@ -80,8 +89,16 @@ impl Budget {
 
     /// Opens the account of a connection.
     pub fn account(&self) -> Account {
-        let [held, progress, held_at_sweep] = Default::default();
-        Account(Arc::new(Holdings { budget: self.clone(), held, progress, held_at_sweep }))
+        let ([held, lasting, progress, held_at_sweep], silent_sweeps) = Default::default();
+        let budget = self.clone();
+        Account(Arc::new(Holdings {
+            budget,
+            held,
+            lasting,
+            progress,
+            held_at_sweep,
+            silent_sweeps,
+        }))
     }
 
     fn tight_bytes(&self) -> usize {
@@ -98,6 +115,11 @@ impl Budget {
     /// Whether replies shrink, and optional uses of memory stop.
     pub fn is_half_used(&self) -> bool {
         self.used_bytes() > self.bytes_max / 2
+    }
+
+    /// How much can be added before half is used.
+    pub fn spare_bytes(&self) -> usize {
+        (self.bytes_max / 2).saturating_sub(self.used_bytes())
     }
 
     /// Whether stalled connections must be closed.
@@ -127,21 +149,23 @@ impl Budget {
     }
 
     /// Selects the connections to close: those that have kept the most bytes since the previous
-    /// call, until the budget would no longer be tight. Each port calls this for its own.
+    /// call, until the budget would no longer be tight. Those that have long been silent are
+    /// selected down to one half, or large messages might never fit. Each port calls this for its
+    /// own connections.
     pub fn stalled<'a, T>(&self, connections: impl Iterator<Item = (T, &'a Account)>) -> Vec<T> {
         let mut stalled = Vec::from_iter(
             connections
-                .map(|(connection, account)| (connection, account.take_stalled_bytes()))
-                .filter(|(_, bytes)| *bytes > ALLOWANCE_BYTES),
+                .map(|(connection, account)| (connection, account.take_stall()))
+                .filter(|(_, (bytes, _))| *bytes > ALLOWANCE_BYTES),
         );
-        stalled.sort_by_key(|(_, bytes)| Reverse(*bytes));
-        let excess = self.used_bytes().saturating_sub(self.tight_bytes());
-        let select = |excess: &mut usize, (connection, bytes)| {
-            let is_needed = *excess > 0;
-            *excess = excess.saturating_sub(bytes);
+        stalled.sort_by_key(|(_, (bytes, _))| Reverse(*bytes));
+        let mut used = self.used_bytes();
+        let select = |(connection, (bytes, is_silent))| {
+            let is_needed = used > if is_silent { self.bytes_max / 2 } else { self.tight_bytes() };
+            used = used.saturating_sub(if is_needed { bytes } else { 0 });
             is_needed.then_some(connection)
         };
-        stalled.into_iter().scan(excess, select).collect()
+        stalled.into_iter().filter_map(select).collect()
     }
 }
 
@@ -153,9 +177,11 @@ pub struct Account(Arc<Holdings>);
 struct Holdings {
     budget: Budget,
     held: AtomicUsize,
+    lasting: AtomicUsize,
     /// The bytes that were released or received since the last sweep.
     progress: AtomicUsize,
     held_at_sweep: AtomicUsize,
+    silent_sweeps: AtomicU32,
 }
 
 impl Account {
@@ -176,6 +202,24 @@ impl Account {
         (self.is_allowed(bytes) || self.budget().has_room(bytes)).then(|| self.charge(bytes))
     }
 
+    /// Counts memory that an idle client may keep, unless there is too much of that.
+    pub fn try_keep(&self, bytes: usize) -> Option<Lasting> {
+        let Holdings { budget, lasting, .. } = &*self.0;
+        let fits = lasting.load(Relaxed) + bytes <= ALLOWANCE_BYTES
+            || budget.lasting.load(Relaxed) + bytes <= budget.bytes_max / 4;
+        fits.then(|| {
+            self.add_lasting(bytes);
+            Lasting { account: self.clone(), bytes }
+        })
+    }
+
+    fn add_lasting(&self, bytes: usize) {
+        let Holdings { budget, lasting, .. } = &*self.0;
+        for counter in [lasting, &budget.lasting, &budget.used] {
+            counter.fetch_add(bytes, Relaxed);
+        }
+    }
+
     /// Records that the client has moved this many bytes, although it holds as much as before.
     pub fn note_progress(&self, bytes: usize) {
         self.0.progress.fetch_add(bytes, Relaxed);
@@ -185,10 +229,28 @@ impl Account {
         self.0.held.load(Relaxed) + more <= ALLOWANCE_BYTES
     }
 
+    /// The bytes that were kept since the last sweep, and whether the client has long been silent.
     /// A busy client always holds some memory too, but it turns that memory over.
-    fn take_stalled_bytes(&self) -> usize {
-        let Holdings { held, progress, held_at_sweep, .. } = &*self.0;
-        held_at_sweep.swap(held.load(Relaxed), Relaxed).saturating_sub(progress.swap(0, Relaxed))
+    fn take_stall(&self) -> (usize, bool) {
+        let Holdings { held, progress, held_at_sweep, silent_sweeps, .. } = &*self.0;
+        let progress = progress.swap(0, Relaxed);
+        let bytes = held_at_sweep.swap(held.load(Relaxed), Relaxed).saturating_sub(progress);
+        let sweeps = if bytes > 0 && progress == 0 { silent_sweeps.load(Relaxed) + 1 } else { 0 };
+        silent_sweeps.store(sweeps, Relaxed);
+        (bytes, sweeps >= SILENT_SWEEPS)
+    }
+}
+
+/// Bytes that an idle client may keep. They return to their budget when this is dropped.
+#[derive(Debug)]
+pub struct Lasting {
+    account: Account,
+    bytes: usize,
+}
+
+impl Drop for Lasting {
+    fn drop(&mut self) {
+        self.account.add_lasting(self.bytes.wrapping_neg());
     }
 }
 
@@ -287,5 +349,30 @@ mod tests {
         assert_eq!(stalled(), [3, 2]);
         held[1].resize(30 * MIB);
         assert_eq!(stalled(), [], "there is room");
+    }
+
+    #[test]
+    fn silent_connections_are_selected_down_to_one_half_and_slow_ones_are_not() {
+        let budget = Budget::of_process(400 << 20);
+        let accounts = [(); 3].map(|()| budget.account());
+        let _held = [0, 1, 2].map(|at| accounts[at].charge([30, 25, 15][at] * MIB));
+        let sweep = |_| {
+            accounts[0].note_progress(1);
+            budget.stalled(accounts.iter().enumerate())
+        };
+        assert!((0..SILENT_SWEEPS).flat_map(sweep).next().is_none());
+        assert_eq!(sweep(0), [1]);
+    }
+
+    #[test]
+    fn lasting_memory_is_no_stall_and_takes_a_quarter_at_most() {
+        let budget = Budget::of_process(400 << 20);
+        let (idle, other) = (budget.account(), budget.account());
+        let kept = (idle.try_keep(25 * MIB).unwrap(), other.try_keep(ALLOWANCE_BYTES).unwrap());
+        assert!(idle.try_keep(1).is_none() && other.try_keep(1).is_none());
+        let held = other.charge(70 * MIB);
+        assert!((0..3).all(|_| budget.stalled([((), &idle)].into_iter()).is_empty()));
+        drop((kept, held));
+        assert!(budget.used_bytes() == 0 && idle.try_keep(25 * MIB).is_some());
     }
 }

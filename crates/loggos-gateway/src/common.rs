@@ -16,5 +16,6 @@ pub(crate) mod options;
 pub(crate) mod origin;
 pub(crate) mod request;
 pub(crate) mod request_caller;
+pub(crate) mod revisions;
 pub(crate) mod subscription;
 pub(crate) mod timeline;

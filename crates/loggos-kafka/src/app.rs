@@ -66,7 +66,7 @@ impl App {
         let app = Arc::new(App {
             accounts: Accounts::new(client.clone(), &options),
             topics: Topics::start(client.clone()),
-            groups: Groups::start(client.clone(), brokers.clone(), homes),
+            groups: Groups::start(client.clone(), brokers.clone(), homes, &options.memory),
             homes,
             pauses: ProcessPauses::start(),
             crowded: Notify::new(),

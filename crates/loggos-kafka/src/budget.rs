@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt;
+use futures_util::future::OptionFuture;
 use loggos_budget::{Account, Charge, ORDINARY_BYTES_MAX};
 use loggos_gateway_common::metrics::METRICS;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -23,6 +24,10 @@ pub(crate) const PRODUCE_BYTES_MAX: usize = 100 << 20;
 /// The part of a budget for which nobody queues. Without it, a client would wait until every
 /// stalled client ahead of it had taken its turn and been disconnected.
 const BYPASS_BYTES: usize = 8 << 20;
+/// The memory that a request takes for each partition, with the response.
+const PARTITION_BYTES: usize = 400;
+/// A request with up to this many partitions needs no reservation for them.
+const FEW_PARTITIONS: usize = 64;
 /// How often a reservation checks whether the other ports have freed memory.
 const PROCESS_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
@@ -34,6 +39,8 @@ pub(crate) struct Budgets {
     pub(crate) huge_requests: Budget,
     /// The raw bytes of requests above 16 KiB, up to [`SHARE_BYTES`] each.
     pub(crate) requests: Budget,
+    /// What a Produce or a Fetch keeps for each of its partitions, if it has many.
+    pub(crate) partitions: Budget,
     /// Batches that are queued for appending but are not yet durable.
     pub(crate) appends: Budget,
     /// Fetched records and other large responses that are not yet sent.
@@ -57,6 +64,7 @@ impl Budgets {
         Budgets {
             huge_requests: budget(2 * PRODUCE_BYTES_MAX, 0, Rule::Waits),
             requests: budget(GATEWAY_BYTES, BYPASS_BYTES, Rule::Waits),
+            partitions: budget(process.bytes_max() / 4, 0, Rule::Overdraws),
             appends: budget(GATEWAY_BYTES, 0, Rule::Overdraws),
             fetches: budget(GATEWAY_BYTES, BYPASS_BYTES, Rule::Waits),
             huge_fetches: budget(GATEWAY_BYTES, 0, Rule::Waits),
@@ -65,11 +73,19 @@ impl Budgets {
         }
     }
 
+    /// Reserves the memory for a request's partitions, unless they are few.
+    pub(crate) async fn reserve_partitions(&self, count: usize) -> Option<Reservation> {
+        let size = self.partitions.whole.size.min(u32::MAX as usize);
+        let reserve = || Box::pin(self.partitions.reserve((count * PARTITION_BYTES).min(size)));
+        OptionFuture::from((count > FEW_PARTITIONS).then(reserve)).await
+    }
+
     /// Creates the budgets of one access token. Their reservations also count against `self`.
     pub(crate) fn share(&self) -> Budgets {
         Budgets {
             huge_requests: self.huge_requests.share(PRODUCE_BYTES_MAX),
             requests: self.requests.share(SHARE_BYTES),
+            partitions: self.partitions.clone(),
             appends: self.appends.share(SHARE_BYTES),
             fetches: self.fetches.share(SHARE_BYTES),
             huge_fetches: self.huge_fetches.share(SHARE_BYTES),
@@ -136,6 +152,21 @@ impl Budget {
         fits.then(|| unconstrained(self.reserve(bytes)).now_or_never()).flatten()
     }
 
+    /// Whether tasks may be waiting for this budget, or for that of the process.
+    pub(crate) fn is_contended(&self) -> bool {
+        self.whole.free.available_permits() == 0 || self.process.budget().is_tight()
+    }
+
+    /// How much of the process's budget one piece of optional work may take.
+    pub(crate) fn spare_bytes(&self) -> usize {
+        self.process.budget().spare_bytes() / 2
+    }
+
+    /// Counts up to [`Budget::spare_bytes`], in the process's budget alone.
+    pub(crate) fn charge_spare(&self, bytes: usize) -> Charge {
+        self.process.charge(bytes)
+    }
+
     /// Counts memory that is already allocated, and that has yet to wait for its reservation.
     pub(crate) fn try_charge(&self, bytes: usize) -> Option<Charge> {
         self.process.try_charge(bytes)
@@ -191,6 +222,13 @@ impl Reservation {
             drop(permit.split(permit.num_permits().saturating_sub(bytes)));
         }
         self.charge.iter_mut().for_each(|charge| charge.resize(charge.bytes().min(bytes)));
+    }
+
+    /// Whether this holds memory while more than half of the process's budget is used.
+    pub(crate) fn is_scarce(&self) -> bool {
+        self.charge
+            .as_ref()
+            .is_some_and(|of| of.bytes() > 0 && of.account().budget().is_half_used())
     }
 
     /// Whether other tasks may be waiting for this memory. A waiting task takes all free bytes, so

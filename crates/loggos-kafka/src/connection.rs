@@ -105,7 +105,8 @@ async fn run(
     };
     let (first_batches, rotation, checked_at, backlog) = Default::default();
     let probed_for = app.pauses.settled_at().filter(|at| *at < Instant::now());
-    let (responses, queue) = Responses::new();
+    let ((responses, queue), partitions) =
+        (Responses::new(), caller.account.budgets.partitions.clone());
     let connection = Connection {
         reader,
         responses,
@@ -125,7 +126,8 @@ async fn run(
         }
     };
     // A receive error must not cancel the sender, which still has to answer the accepted batches.
-    tokio::try_join!(biased; receive.map(Ok), responses::send_all(queue, writer, &app.pauses))?.0
+    let send = responses::send_all(queue, writer, &app.pauses, &partitions);
+    tokio::try_join!(biased; receive.map(Ok), send)?.0
 }
 
 /// Reserves memory for a large response. The response is already allocated, so this fails after
@@ -233,6 +235,7 @@ impl Connection {
         let began_at = Instant::now();
         let (produce, out) = (Produce::decode(&mut request.body)?, request.response());
         let (wants_response, bytes) = (produce.wants_response, produce.bytes());
+        let mut results = None;
         if wants_response {
             if let Err(closed) = self.check_order(began_at, produce.timeout) {
                 // Let the responses reach the client first. Closing a socket with unread requests
@@ -244,6 +247,7 @@ impl Connection {
             // Wait for space in the response queue before probing, because the process may be
             // paused during this wait too.
             drop(self.responses.take_turn(produce.batch_count()).await);
+            results = self.caller.account.budgets.reserve_partitions(produce.batch_count()).await;
             self.probe_after_pause().await;
         }
         let turn = self.responses.take_turn(produce.batch_count()).await;
@@ -266,7 +270,7 @@ impl Connection {
         self.forget_drained_backlog();
         started.throttle.has_delayed_others = self.reader.has_more();
         let throttle = started.throttle;
-        self.responses.push(Response::Produce(started), out, turn);
+        self.responses.push(Response::Produce(started, results), out, turn);
         drop((request, memory));
         // Do not read the next request until usage is within the quota again, so that it takes no
         // memory while it waits.

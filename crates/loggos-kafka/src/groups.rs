@@ -48,6 +48,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use futures_util::future::try_join_all;
+use loggos_budget::Budget;
 use loggos_client::{Client, GroupId};
 use loggos_gateway_common::kafka::groups::{SHARDS, log_name, shard_of};
 
@@ -65,7 +66,15 @@ pub(crate) struct Groups {
 }
 
 impl Groups {
-    pub(crate) fn start(client: Client, brokers: Arc<Brokers>, count: u16) -> Arc<Groups> {
+    pub(crate) fn start(
+        client: Client,
+        brokers: Arc<Brokers>,
+        count: u16,
+        memory: &Budget,
+    ) -> Arc<Groups> {
+        // Together, the shards may take an eighth of the process's memory.
+        let mut settings = Settings::default();
+        settings.bytes_max = settings.bytes_max.min(memory.bytes_max() / 2 / SHARDS);
         let is_wanted = Arc::new(AtomicBool::new(false));
         let shards = Vec::from_iter((0..SHARDS).map(log_name).map(|name| {
             let (home, brokers) = (GroupId::of_log_name(&name, count), brokers.clone());
@@ -77,7 +86,7 @@ impl Groups {
                 )
             });
             let nonce = u128::from(RandomState::new().hash_one(&name)) << 64;
-            (home, Shard::start(client.clone(), name, Settings::default(), is_owner, nonce))
+            (home, Shard::start(client.clone(), name, settings.clone(), is_owner, nonce))
         }));
         Arc::new(Groups { brokers, shards, is_wanted })
     }

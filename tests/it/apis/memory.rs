@@ -1,12 +1,14 @@
 //! No client can exhaust a node's memory, on any port, and others keep working while it tries.
 
-use std::io::Write;
+use std::io::{BufRead, Write};
 use std::net::TcpStream;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use loggos_client::kv::KeySpace;
 use loggos_client::{LogId, Position, ReadOptions};
+use loggos_kafka::Code;
+use loggos_kafka::wire::{Reader, Writer};
 use loggos_protocol::{FrameEncoder, FrameKind, GroupId, PayloadStamp};
 use serde_json::json;
 
@@ -103,6 +105,106 @@ fn native_clients_that_stop_inside_an_append_are_refused() {
         stream
     };
     node.survives((0..250).map(begin).collect());
+}
+
+#[test]
+fn idle_watches_are_no_stall() {
+    let node = Node::start();
+    let create = |number| {
+        let key = STANDARD.encode(format!("k{number}"));
+        json!({"create_request": {"key": key}}).to_string()
+    };
+    let (etcd, requests) = (&node.gateways.etcd, String::from_iter((0..60).map(create)));
+    let mut lines = open(etcd, "POST /v3/watch", &[], requests.as_bytes()).unwrap().body.lines();
+    assert!(lines.by_ref().take(60).all(|line| line.unwrap().contains("created")));
+    // This fills the budget until the Kafka port closes it.
+    let mut stalled = TcpStream::connect(&node.kafka).unwrap();
+    stalled.write_all(&[&(99u32 << 20).to_be_bytes()[..], &[0; 100]].concat()).unwrap();
+    node.gateways.cluster.nodes[0].wait_for_log("has held memory for too long");
+    send(etcd, "POST /v3/kv/put", &json!({"key": STANDARD.encode("k7")})).ok();
+    assert!(lines.next().unwrap().unwrap().contains("events"));
+}
+
+#[test]
+fn a_large_revision_reaches_many_watches() {
+    let node = Node::start();
+    let Gateways { etcd, .. } = &node.gateways;
+    let put = |key| json!({"request_put": {"key": STANDARD.encode(format!("p{key:04000}"))}});
+    for first in (0..1500).step_by(100) {
+        let puts = Vec::from_iter((first..first + 100).map(put));
+        send(etcd, "POST /v3/kv/txn", &json!({"success": puts})).ok();
+    }
+    let range = json!({"key": STANDARD.encode("p"), "range_end": STANDARD.encode("q")});
+    let create = json!({"create_request": range}).to_string();
+    let watches = Vec::from_iter((0..4).map(|_| {
+        let mut lines = open(etcd, "POST /v3/watch", &[], create.as_bytes()).unwrap().body.lines();
+        assert!(lines.next().unwrap().unwrap().contains("created"));
+        lines
+    }));
+    let sse = open(&node.gateways.http, "GET /api/v1/consensus/watch?prefix=p", &[], b"");
+    send(etcd, "POST /v3/kv/deleterange", &range).ok();
+    for mut lines in watches {
+        assert_eq!(lines.next().unwrap().unwrap().matches("DELETE").count(), 1500);
+    }
+    let mut lines = sse.unwrap().body.lines().map(Result::unwrap);
+    let event = lines.find(|line| line.starts_with("data: [")).unwrap();
+    assert_eq!(event.matches("\"key\"").count(), 1500);
+}
+
+#[test]
+fn the_partitions_of_kafka_requests_are_counted() {
+    let node = Node::start();
+    let (mut consumer, mut producer) = (Kafka::connect(&node.kafka), Kafka::connect(&node.kafka));
+    consumer.create_topic("t", 1);
+    let exceeds = |bytes| wait_for("it is counted", || node.used_bytes().filter(|it| *it > bytes));
+    // The first fetch of so many partitions does not wait.
+    for _ in 0..2 {
+        consumer.send(1, 4, |out| {
+            [-1, 60_000, 1, 1000].into_iter().for_each(|field| out.i32(field));
+            out.i8(0);
+            out.array(["t"], Writer::string);
+            out.array(0..5000, |out, _| {
+                out.i32(0);
+                out.i64(0);
+                out.i32(1000);
+            });
+        });
+    }
+    consumer.receive().unwrap();
+    exceeds(1 << 20);
+    // Its answer is too large for the sockets, and is never read.
+    producer.send(0, 8, |out| {
+        out.nullable_string(None);
+        out.i16(-1_i16);
+        out.i32(30_000);
+        out.array(["t"], Writer::string);
+        out.array(0..190_000, |out, _| [0, -1].into_iter().for_each(|field| out.i32(field)));
+    });
+    exceeds(12 << 20);
+    drop((consumer, producer));
+    wait_for("the memory returns", || node.used_bytes().filter(|used| *used < 1 << 20));
+}
+
+#[test]
+fn consumer_groups_are_limited_by_the_memory() {
+    let node = Node::start();
+    let mut kafka = Kafka::connect(&node.kafka);
+    kafka.create_topic("t", 600);
+    let mut commit = |partitions: i32| {
+        let mut response = kafka.call(8, 0, |out| {
+            out.string("g");
+            out.array(["t"], Writer::string);
+            out.array(0..partitions, |out, index| {
+                out.i32(index);
+                out.i64(0);
+                out.string(&"m".repeat(4000));
+            });
+        });
+        _ = (response.array(Reader::string), response.i32(), response.i32());
+        response.i16().unwrap()
+    };
+    wait_for("a commit is stored", || (commit(100) == 0).then_some(()));
+    assert_eq!(commit(600), i16::from(Code::InvalidCommitOffsetSize));
 }
 
 #[test]

@@ -4,6 +4,7 @@
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use loggos_budget::Budget;
 use loggos_client::health::ClusterHealth;
 use loggos_client::tier::TierStatus;
 use loggos_client::{
@@ -22,6 +23,7 @@ use crate::common::limits::{
     SUBSCRIBERS_MAX,
 };
 use crate::common::options::GatewayOptions;
+use crate::common::revisions::RevisionReaders;
 use crate::monitoring::history::History;
 use crate::monitoring::request_metrics::RequestMetrics;
 
@@ -46,6 +48,8 @@ pub(crate) struct App {
     /// Becomes true when the gateway starts to shut down.
     pub(crate) stop: watch::Receiver<bool>,
     pub(crate) accounts: Accounts,
+    pub(crate) budget: Budget,
+    pub(crate) revision_readers: RevisionReaders,
     pub(crate) huge_responses: HugeResponses,
     /// The same limit for subscribers, whose long queue would otherwise make requests time out.
     pub(crate) huge_events: HugeResponses,
@@ -69,6 +73,7 @@ impl App {
     pub(crate) fn new(
         mut options: GatewayOptions,
         codec: Compression,
+        budget: Budget,
         stop: watch::Receiver<bool>,
     ) -> App {
         options.client.operation_timeout = OPERATION_TIME_MAX;
@@ -78,6 +83,8 @@ impl App {
         let observer = ClientOptions { allow_blank: true, ..options.client.clone() };
         App {
             accounts: Accounts::new(options.quota),
+            revision_readers: RevisionReaders::new(budget.clone()),
+            budget,
             huge_responses: HugeResponses::new(),
             huge_events: HugeResponses::new(),
             clients: Clients::new(&options.targets, options.client.clone(), codec),

@@ -6,18 +6,20 @@
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use axum::http::Extensions;
+use axum::body::Body;
+use axum::http::{Extensions, HeaderMap};
 use bytes::Bytes;
-use loggos_budget::{Account, Budget, Charge, EXHAUSTED};
+use loggos_budget::{Account, Budget, Charge, EXHAUSTED, Lasting};
 use tokio::time::sleep;
 
 use crate::common::error::ApiError;
 use crate::common::limits::READ_BYTES_MAX;
+use crate::common::request::read_body;
 
 /// A body is held as received, as parsed, and as encoded for the node.
 const BODY_COPIES: usize = 3;
 /// How often a stream that was refused checks whether there is memory again.
-const RETRY_INTERVAL: Duration = Duration::from_millis(100);
+pub(crate) const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 pub(crate) fn exhausted() -> ApiError {
     ApiError::overloaded(EXHAUSTED)
@@ -59,6 +61,30 @@ impl RequestMemory {
     pub(crate) fn hold_body(&self, bytes: usize) -> Result<(), ApiError> {
         self.account.note_progress(BODY_COPIES * bytes);
         self.hold(BODY_COPIES * bytes)
+    }
+
+    /// Records that the whole request has arrived. While it waits for the cluster, its memory is no
+    /// sign of a stalled client.
+    pub(crate) fn note_arrival(&self) {
+        let mut held = self.held.lock().unwrap_or_else(PoisonError::into_inner);
+        *held = self.account.budget().account().charge(held.bytes());
+    }
+
+    /// Reads and counts the body of a request that will be answered soon.
+    pub(crate) async fn read_body(
+        &self,
+        headers: &HeaderMap,
+        body: Body,
+        bytes_max: usize,
+    ) -> Result<Bytes, ApiError> {
+        let body = read_body(headers, body, bytes_max, |bytes| self.hold_body(bytes)).await?;
+        self.note_arrival();
+        Ok(body)
+    }
+
+    /// Counts memory that an idle client may keep, until the result is dropped.
+    pub(crate) fn keep(&self, bytes: usize) -> Result<Lasting, ApiError> {
+        self.account.try_keep(bytes).ok_or_else(exhausted)
     }
 
     /// Counts one message until the result is dropped.

@@ -41,8 +41,10 @@ use crate::serving::https::certificate_secret;
 /// Names the key space of a request.
 const SPACE_HEADER: &str = "loggos-space";
 
-/// The largest request of a method that needs no token, in bytes.
-const OPEN_BYTES_MAX: usize = 1024;
+/// The largest renewal, and the largest request of a method that needs no token.
+const SHORT_BYTES_MAX: usize = 1024;
+/// The memory of an open call, without its messages.
+const CALL_BYTES: usize = 6 * 1024;
 
 /// The limit that a call counts against.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -142,6 +144,30 @@ impl Call {
         Ok(message)
     }
 
+    /// A stranger can open thousands of these calls, so each counts against its connection.
+    async fn read_without_permit(&mut self) -> Result<Bytes, EtcdError> {
+        let _call = self.memory().charge(CALL_BYTES)?;
+        self.read_one(SHORT_BYTES_MAX).await
+    }
+
+    /// The requests of a gRPC stream. Its two buffers stay as large as its largest request.
+    fn read_all(&mut self, class: Class) -> Result<Messages<Bytes>, EtcdError> {
+        let (memory, body) = (self.memory(), std::mem::take(&mut self.body));
+        if class == Class::Renewals {
+            return Ok(self.unframe(body, SHORT_BYTES_MAX).err_into().boxed());
+        }
+        let (mut kept, mut largest) = (vec![memory.keep(CALL_BYTES)?], 0);
+        let count = move |message: Result<Bytes, Status>| {
+            let message = message?;
+            let size = message.len().next_power_of_two();
+            if size > largest {
+                kept.push(memory.keep(2 * (size - std::mem::replace(&mut largest, size)))?);
+            }
+            Ok(message)
+        };
+        Ok(self.unframe(body, JSON_BYTES_MAX).map(count).boxed())
+    }
+
     /// The limit also applies after decompression.
     fn unframe(&self, body: Body, bytes_max: usize) -> Streaming<Bytes> {
         Streaming::new_request(Framed, body, self.metadata.encoding, Some(bytes_max))
@@ -154,8 +180,11 @@ impl Call {
     ) -> Result<Response, Status> {
         let ((context, place), format) = (self.admit(class).await?, self.format);
         let bytes_max = if class == Class::LongLived { JSON_BYTES_MAX } else { ETCD_BYTES_MAX };
-        let space = context.space.clone();
-        match method(context, format.decode(self.read_one(bytes_max).await?)?).await {
+        let (space, request) = (context.space.clone(), self.read_one(bytes_max).await?);
+        if class == Class::Request {
+            self.memory().note_arrival();
+        }
+        match method(context, format.decode(request)?).await {
             Ok(response) => {
                 Ok(format.respond_once(format.encode(&response), place, &self.memory()))
             }
@@ -191,7 +220,7 @@ impl Call {
         self.check_connection()?;
         let (app, format) = (self.app.clone(), self.format);
         let response =
-            method(app.clone(), format.decode(self.read_one(OPEN_BYTES_MAX).await?)?).await?;
+            method(app.clone(), format.decode(self.read_without_permit().await?)?).await?;
         let place = app.admit_request(None).map_err(EtcdError::from)?;
         Ok(format.respond_once(format.encode(&response), place, &self.memory()))
     }
@@ -203,7 +232,7 @@ impl Call {
     ) -> Result<Response, Status> {
         self.check_connection()?;
         let format = self.format;
-        let responses = method(format.decode(self.read_one(OPEN_BYTES_MAX).await?)?);
+        let responses = method(format.decode(self.read_without_permit().await?)?);
         let place = Admission::take(&self.port.open_streams, None);
         let place = place.ok_or_else(|| Status::unavailable("etcdserver: too many requests"))?;
         Ok(self.respond(responses.map_ok(move |response| format.encode(&response)).boxed(), place))
@@ -234,8 +263,8 @@ impl Call {
             (self.admit(class).await.map_err(EtcdError::of_stream)?, self.format);
         let requests = match format {
             Format::Grpc => {
-                let body = std::mem::take(&mut self.body);
-                self.unframe(body, JSON_BYTES_MAX).map(move |bytes| format.decode(bytes?)).boxed()
+                let requests = self.read_all(class).map_err(EtcdError::of_stream)?;
+                requests.map(move |bytes| format.decode(bytes?)).boxed()
             }
             Format::Json => {
                 let body = self.read_one(JSON_BYTES_MAX).await?;

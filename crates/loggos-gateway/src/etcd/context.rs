@@ -17,6 +17,10 @@ use crate::common::limits::{LEADER_WAIT_MAX, RENEWAL_STREAMS_MAX, WATCHES_MAX};
 use crate::common::memory::RequestMemory;
 use crate::common::request_caller::Caller;
 
+/// Renewal streams are never refused for memory. Instead, one may open for each of these in the
+/// budget, which is about five times its size.
+const RENEWAL_STREAM_BYTES: usize = 32 * 1024;
+
 #[derive(Debug)]
 pub(super) struct Port {
     pub app: Arc<App>,
@@ -32,12 +36,14 @@ pub(super) struct Port {
 
 impl Port {
     pub(super) fn new(app: Arc<App>) -> Port {
+        let renewal_streams =
+            RENEWAL_STREAMS_MAX.min(app.budget.bytes_max() / RENEWAL_STREAM_BYTES);
         Port {
             feeds: Feeds::default(),
             leaders: Leaders::new(app.clone()),
             members: Members::new(app.clone()),
             watches: Arc::new(Semaphore::new(WATCHES_MAX)),
-            renewal_streams: Arc::new(Semaphore::new(RENEWAL_STREAMS_MAX)),
+            renewal_streams: Arc::new(Semaphore::new(renewal_streams)),
             open_streams: Arc::new(Semaphore::new(app.options.connections_max.div_ceil(2))),
             app,
         }

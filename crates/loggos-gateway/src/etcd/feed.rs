@@ -17,13 +17,13 @@ use tokio::sync::Notify;
 use super::range_index::RangeIndex;
 use crate::common::limits::WATCH_INBOX_BYTES_MAX;
 
-const RETRY_PAUSE: Duration = Duration::from_millis(100);
+pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 pub(super) type WatchId = i64;
 type StreamId = u64;
 
 /// Returns the next page of a watch. As in etcd, a watch outlasts the loss of a quorum.
-pub(super) async fn next_page(watch: &mut Watch) -> Result<Replied<Vec<Event>>, KvError> {
+async fn next_page(watch: &mut Watch) -> Result<Replied<Vec<Event>>, KvError> {
     loop {
         match watch.progress().await {
             Err(error) if error.is_transient() => tokio::time::sleep(RETRY_PAUSE).await,

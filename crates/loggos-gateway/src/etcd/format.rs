@@ -3,15 +3,17 @@
 use std::any::TypeId;
 
 use axum::body::Body;
-use axum::http::{HeaderValue, header};
+use axum::http::{HeaderMap, HeaderValue, header};
 use axum::response::{IntoResponse, Response};
-use bytes::{Buf, BufMut, Bytes};
+use bytes::{Buf, Bytes};
 use futures_util::{StreamExt, TryStreamExt, stream};
+use http_body::Frame;
+use http_body_util::StreamBody;
 use loggos_client::kv::Rejection;
 use loggos_protocol::kv::TXN_OPS_MAX;
 use serde_json::{Value, json};
 use tonic::Status;
-use tonic::codec::{BufferSettings, DecodeBuf, Decoder, EncodeBody, EncodeBuf, Encoder};
+use tonic::codec::{BufferSettings, DecodeBuf, Decoder};
 
 use super::error::{EtcdError, http_status};
 use super::message::{Message, Messages};
@@ -39,27 +41,6 @@ pub(super) enum Format {
 /// Leaves messages as bytes, so that the framing is compiled once for all methods.
 pub(super) struct Framed;
 
-impl Framed {
-    /// Each call has two buffers, and most messages are small.
-    fn settings() -> BufferSettings {
-        BufferSettings::new(512, 32 * 1024)
-    }
-}
-
-impl Encoder for Framed {
-    type Item = Vec<u8>;
-    type Error = Status;
-
-    fn encode(&mut self, item: Vec<u8>, to: &mut EncodeBuf<'_>) -> Result<(), Status> {
-        to.put_slice(&item);
-        Ok(())
-    }
-
-    fn buffer_settings(&self) -> BufferSettings {
-        Framed::settings()
-    }
-}
-
 impl Decoder for Framed {
     type Item = Bytes;
     type Error = Status;
@@ -68,9 +49,31 @@ impl Decoder for Framed {
         Ok(Some(from.copy_to_bytes(from.remaining())))
     }
 
+    /// Most messages are small.
     fn buffer_settings(&self) -> BufferSettings {
-        Framed::settings()
+        BufferSettings::new(512, 32 * 1024)
     }
+}
+
+/// Puts gRPC's prefix before an uncompressed message.
+pub(super) fn frame(message: &[u8]) -> Bytes {
+    [&[0], &(message.len() as u32).to_be_bytes()[..], message].concat().into()
+}
+
+/// Frames each message by itself. With tonic's encoder, an idle stream would keep a buffer of the
+/// size of its largest message.
+fn grpc_body(messages: Messages<Vec<u8>>) -> Body {
+    let next = async |messages: Option<Messages<Vec<u8>>>| {
+        let mut messages = messages?;
+        let status = match messages.try_next().await {
+            Ok(Some(message)) => return Some((Ok(Frame::data(frame(&message))), Some(messages))),
+            Ok(None) => Status::ok(""),
+            Err(error) => error.into(),
+        };
+        let mut trailers = HeaderMap::new();
+        Some((status.add_header(&mut trailers).map(|()| Frame::trailers(trailers)), None))
+    };
+    Body::new(StreamBody::new(stream::unfold(Some(messages), next)))
 }
 
 fn malformed() -> EtcdError {
@@ -158,16 +161,13 @@ impl Format {
     }
 
     pub(super) fn respond_stream(self, messages: Messages<Vec<u8>>, place: Admission) -> Response {
-        let messages = messages.map_err(Status::from);
         let line = |message: Result<Vec<u8>, Status>| match message {
             Ok(message) => Ok::<_, Status>([b"{\"result\":", &message[..], b"}\n"].concat()),
             Err(status) => Ok(format!("{}\n", json!({"error": error_json(&status)})).into_bytes()),
         };
         let body = match self {
-            Format::Grpc => {
-                Body::new(EncodeBody::new_server(Framed, messages, None, Default::default(), None))
-            }
-            Format::Json => Body::from_stream(messages.map(line)),
+            Format::Grpc => grpc_body(messages),
+            Format::Json => Body::from_stream(messages.map_err(Status::from).map(line)),
         };
         self.respond(body, place)
     }

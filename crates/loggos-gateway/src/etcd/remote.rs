@@ -19,10 +19,10 @@ use tokio_rustls::TlsConnector;
 use tokio_rustls::rustls::pki_types::pem::PemObject;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use tokio_rustls::rustls::{ClientConfig, RootCertStore, crypto};
-use tonic::codec::{EncodeBody, Streaming};
+use tonic::codec::Streaming;
 use tonic::{Code, Status};
 
-use super::format::Framed;
+use super::format::{Framed, frame};
 use super::kv::revision_of;
 use super::messages::{
     AuthenticateRequest, AuthenticateResponse, Empty, LeaseGrantRequest, LeaseLeasesResponse,
@@ -138,9 +138,8 @@ impl RemoteEtcd {
         if let Some(token) = &self.token {
             head = head.header("token", token);
         }
-        let body =
-            EncodeBody::new_client(Framed, futures_util::stream::iter([Ok(request)]), None, None);
-        let request = head.body(Body::new(body)).map_err(|of| Status::internal(of.to_string()))?;
+        let body = Body::from(frame(&request));
+        let request = head.body(body).map_err(|of| Status::internal(of.to_string()))?;
         let response = self.sender.send_request(request).await.map_err(|error| {
             let cause = error.source().unwrap_or(&error);
             Status::unavailable(format!("{cause}; check the port and the TLS settings"))

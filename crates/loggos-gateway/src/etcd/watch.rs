@@ -17,8 +17,8 @@ use std::time::Duration;
 use futures_util::stream::{self, BoxStream};
 use futures_util::{StreamExt, TryStreamExt};
 use loggos_budget::{Charge, EXHAUSTED};
-use loggos_client::kv::{self, KvError, Rejection, Replied, Revision, SpaceStatus, Watch};
-use loggos_protocol::kv::{KEY_BYTES_MAX, REPLY_BYTES_MAX};
+use loggos_client::kv::{self, KvError, Rejection, Replied, Revision, SpaceStatus};
+use loggos_protocol::kv::KEY_BYTES_MAX;
 use prost::Message;
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at};
 
@@ -66,7 +66,7 @@ struct Watches {
     progress_wanted: (usize, Revision),
     progress_ticks: Interval,
     is_tick_due: bool,
-    /// The memory of `queued` and of the pages being read, until the client asks for more.
+    /// The memory of `queued`, until the client asks for more.
     unread: Charge,
 }
 
@@ -119,8 +119,7 @@ impl Watches {
             }
             if !self.queued.is_empty() || (self.requests.is_none() && self.watchers.is_empty()) {
                 let next = self.queued.pop_front();
-                let queued_bytes: usize = self.queued.iter().map(Message::encoded_len).sum();
-                self.unread.resize(queued_bytes + REPLY_BYTES_MAX * self.behind.page_count());
+                self.unread.resize(self.queued.iter().map(Message::encoded_len).sum());
                 return Ok(next);
             }
             self.wait().await?;
@@ -138,7 +137,7 @@ impl Watches {
                     None => self.requests = None,
                 }
             }
-            Some(fetched) = self.behind.next() => self.on_page(fetched)?,
+            Some(fetched) = self.behind.next(&self.at) => self.on_page(fetched)?,
             () = self.feed.changed() => {}
             _ = self.progress_ticks.tick() => self.is_tick_due = true,
         }
@@ -191,7 +190,7 @@ impl Watches {
             .map(|_| Admission::take(&self.at.port.watches, Some(&self.holder)));
         let _places = places.collect::<Option<_>>().ok_or("etcdserver: too many requests")?;
         let bytes = WATCH_BYTES + KEY_COPIES * (keys.start.len() + keys.end.len());
-        let _memory = self.at.caller.memory.charge(bytes).or(Err(EXHAUSTED))?;
+        let _memory = self.at.caller.memory.keep(bytes).or(Err(EXHAUSTED))?;
         let id = self.assign_id(request.watch_id)?;
         let from = match revision_of(request.start_revision) {
             Revision::NONE => now.header.revision.next(),
@@ -215,7 +214,7 @@ impl Watches {
         if from < now.value.compacted {
             self.cancel(now.header, id, now.value.compacted);
         } else {
-            self.continue_from(id, from, None);
+            self.continue_from(id, from);
         }
         Ok(())
     }
@@ -248,19 +247,16 @@ impl Watches {
 
     // ---- events -----------------------------------------------------------------------------
 
-    /// Attaches a watch to the feed, or else queues it for a page of the history, using `reader`
-    /// if it already has one.
-    fn continue_from(&mut self, id: WatchId, from: Revision, reader: Option<Watch>) {
+    /// Attaches a watch to the feed, or else queues it for a page of the history.
+    fn continue_from(&mut self, id: WatchId, from: Revision) {
         let watcher = self.watchers.get_mut(&id).expect("a cancelled watch does not continue");
         watcher.from = watcher.from.max(from);
         watcher.is_attached = self.feed.attach(id, &watcher.keys, watcher.from);
         if !watcher.is_attached {
-            let new = || {
-                let reader = self.at.space.watch(watcher.keys.clone(), watcher.from);
-                let reader = reader.resumed().without_waiting();
-                if watcher.takes_previous { reader.with_previous() } else { reader }
-            };
-            self.behind.push(id, reader.unwrap_or_else(new));
+            let reader = self.at.space.watch(watcher.keys.clone(), watcher.from);
+            let reader = reader.resumed().without_waiting();
+            let reader = if watcher.takes_previous { reader.with_previous() } else { reader };
+            self.behind.push(id, reader);
         }
     }
 
@@ -269,16 +265,16 @@ impl Watches {
             Delivery::Events(header, events) => self.send(id, header, events),
             Delivery::Detached(from) => {
                 METRICS.slow_watches.inc();
-                self.continue_from(id, from, None);
+                self.continue_from(id, from);
             }
         }
     }
 
-    fn on_page(&mut self, (id, reader, page): Fetched) -> Result<(), KvError> {
+    fn on_page(&mut self, (id, page, _memory): Fetched) -> Result<(), KvError> {
         match page {
             Ok(Replied { header, value }) => {
                 self.send(id, header, value.into_iter().map(Arc::new).collect());
-                self.continue_from(id, header.revision.next(), Some(reader));
+                self.continue_from(id, header.revision.next());
             }
             Err(KvError::Rejected(Rejection::Compacted(first))) => {
                 self.cancel(self.through, id, first);

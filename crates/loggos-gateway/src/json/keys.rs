@@ -27,8 +27,9 @@ use crate::common::body::{EVENT_STREAM, JsonReply, SortedJson, session_response}
 use crate::common::error::{ApiCode, ApiError};
 use crate::common::limits::{APPEND_JSON_BYTES_MAX, HEARTBEAT_INTERVAL};
 use crate::common::memory::RequestMemory;
-use crate::common::request::{InQuery, Level, parse_json, read_body};
+use crate::common::request::{InQuery, Level, parse_json};
 use crate::common::request_caller::Caller;
+use crate::common::revisions::RevisionReaders;
 use crate::common::subscription::{Start, Subscription, error_event, locate};
 use crate::common::timeline::Timeline;
 use crate::json::records::Encoding;
@@ -196,8 +197,7 @@ impl ChangeBody {
         headers: &HeaderMap,
         body: Body,
     ) -> Result<ChangeBody, ApiError> {
-        let hold = |bytes| caller.memory.hold_body(bytes);
-        parse_json(&read_body(headers, body, APPEND_JSON_BYTES_MAX, hold).await?)
+        parse_json(&caller.memory.read_body(headers, body, APPEND_JSON_BYTES_MAX).await?)
     }
 
     fn deletion(&self) -> Result<Txn, ApiError> {
@@ -565,8 +565,10 @@ pub(crate) async fn watch(
     let (pieces, response) = session_response(EVENT_STREAM, permit);
     let mut stop = caller.app.stop.clone();
     tokio::spawn(async move {
+        let watch_from = |next| space.watch(keys.clone(), Revision(next));
+        let limits = (&caller.memory, &caller.app.revision_readers);
         tokio::select! {
-            _ = feed(space.watch(keys, Revision(start.next)), start, &pieces, &caller.memory) => {}
+            _ = feed(watch_from, start, &pieces, limits) => {}
             () = pieces.closed() => {}
             () = stopped(&mut stop) => {}
         }
@@ -576,21 +578,28 @@ pub(crate) async fn watch(
 
 /// Ends when the client has gone, or with an event that says why the watch cannot go on.
 async fn feed(
-    mut watch: Watch,
+    watch_from: impl Fn(u64) -> Watch,
     start: Start,
     pieces: &mpsc::Sender<Bytes>,
-    memory: &RequestMemory,
+    (memory, readers): (&RequestMemory, &RevisionReaders),
 ) -> Result<(), mpsc::error::SendError<Bytes>> {
     // Send an id, so that a client that reconnects before its first event resumes from here.
     let opening = format!(": watching\nid: {}\n\n", start.next.saturating_sub(1));
     pieces.send((opening + &start.cursor(start.next)).into()).await?;
     let (mut next, mut sent_at) = (start.next, Instant::now());
+    let (mut watch, mut is_large) = (watch_from(next), false);
     loop {
-        let progress = watch.progress().await.map(|Replied { header, value: events }| {
+        let page = if is_large { readers.read(&mut watch).await } else { watch.progress().await };
+        let progress = page.map(|Replied { header, value: events }| {
             // A lagging replica reports an earlier revision.
             next = next.max(header.revision.next().0);
             events
         });
+        // A large revision is read again from its start, when it is this watch's turn.
+        is_large = watch.is_within_revision();
+        if is_large {
+            watch = watch_from(next).resumed();
+        }
         let text = match progress {
             Ok(events) if !events.is_empty() => render(&events, start),
             Ok(_) if sent_at.elapsed() < HEARTBEAT_INTERVAL => continue,

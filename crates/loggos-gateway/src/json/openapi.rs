@@ -131,7 +131,12 @@ mod tests {
         let (_stop, stopping) = watch::channel(false);
         let options =
             GatewayOptions { targets: vec!["127.0.0.1:1".to_owned()], ..Default::default() };
-        let mut router = routes::router(Arc::new(App::new(options, Default::default(), stopping)));
+        let mut router = routes::router(Arc::new(App::new(
+            options,
+            Default::default(),
+            Default::default(),
+            stopping,
+        )));
         for (path, item) in generate::document()["paths"].as_object().expect("paths") {
             let described = item.as_object().expect("methods").keys().cloned();
             let described: BTreeSet<String> = described.collect();

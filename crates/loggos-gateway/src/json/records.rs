@@ -31,7 +31,6 @@ use crate::common::limits::{
 };
 use crate::common::request::{
     InPath, InQuery, Level, accepts, check_record_count, fence, is_form, is_json, parse_json,
-    read_body,
 };
 use crate::common::request_caller::Caller;
 use crate::common::timeline::Timeline;
@@ -286,7 +285,7 @@ pub(crate) async fn append(
     let is_json = is_json(&headers);
     let bytes_max =
         if is_json || query.split.is_some() { APPEND_JSON_BYTES_MAX } else { RECORD_BYTES_MAX };
-    let body = read_body(&headers, body, bytes_max, |bytes| caller.memory.hold_body(bytes)).await?;
+    let body = caller.memory.read_body(&headers, body, bytes_max).await?;
     let records: Vec<NewRecord> = if let Some(Split::Lines) = query.split {
         lines::split(&headers, &body)?
     } else if is_json {

@@ -17,9 +17,7 @@ use crate::common::body::{JsonReply, SortedJson};
 use crate::common::error::{ApiCode, ApiError};
 use crate::common::expansion::hold_json_items;
 use crate::common::limits::APPEND_JSON_BYTES_MAX;
-use crate::common::request::{
-    InQuery, NoQuery, fence, is_json, parse_json, read_body, refuse_body,
-};
+use crate::common::request::{InQuery, NoQuery, fence, is_json, parse_json, refuse_body};
 use crate::common::request_caller::Caller;
 
 /// The most appends in one transaction.
@@ -113,8 +111,7 @@ pub(crate) async fn commit(caller: Caller, _: NoQuery, request: Request) -> Json
         let why = "specify content-type application/json";
         return Err(ApiError::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, ApiCode::NoContentType, why));
     }
-    let hold = |bytes| caller.memory.hold_body(bytes);
-    let body = read_body(&headers, body, APPEND_JSON_BYTES_MAX, hold).await?;
+    let body = caller.memory.read_body(&headers, body, APPEND_JSON_BYTES_MAX).await?;
     hold_json_items(&caller.memory, &body)?;
     check_counts(&body)?;
     let TransactionBody { appends } = parse_json(&body)?;

@@ -97,6 +97,7 @@ async fn parse(memory: &RequestMemory, request: Request) -> S2Result<(AppendRequ
         let bytes_max = if is_json { APPEND_JSON_BYTES_MAX } else { PROTO_BYTES_MAX };
         let hold = |more| memory.hold_body(more);
         let batch = unpacked_body(&head.headers, body, bytes_max, hold).await?;
+        memory.note_arrival();
         let mime = content_type(&head.headers);
         if let Some(JsonOrProto::Proto) = mime.as_ref().and_then(JsonOrProto::from_mime) {
             memory.hold(item_bytes(&batch, ErrorCode::BadProto)?)?;

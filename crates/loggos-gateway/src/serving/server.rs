@@ -170,7 +170,8 @@ async fn serve(
     let mut open = OpenConnections { taken: Vec::new(), count, budget };
     let mut sweeps = interval(SWEEP_INTERVAL);
     sweeps.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let app = Arc::new(App::new(options.clone(), extra.compression, stopping.clone()));
+    let app = App::new(options.clone(), extra.compression, open.budget.clone(), stopping.clone());
+    let app = Arc::new(app);
     let router = match app.options.api {
         Api::Http => {
             tokio::spawn(cluster::record_history(app.clone()));

@@ -17,7 +17,7 @@ use partition::Partition;
 pub(crate) use rotation::Rotation;
 use routes::Routes;
 use session::{Named, Session, SessionFields};
-use tokio::time::{Instant, sleep_until, timeout_at};
+use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 use wanted::WantedTopic;
 
 use crate::accounts::Usage;
@@ -39,6 +39,17 @@ const WAIT_MAX: Duration = Duration::from_mins(1);
 /// The initial delay before a fetch reads again after finding some records, but less than
 /// `bytes_min`. The delay doubles each time.
 const REREAD_INTERVAL: Duration = Duration::from_millis(20);
+/// How often a waiting fetch checks whether others need the memory of its partitions.
+const CONTENTION_INTERVAL: Duration = Duration::from_millis(200);
+
+/// Completes when others may be waiting for the `held` memory.
+async fn contended(held: Option<&Reservation>) {
+    let Some(held) = held else { return std::future::pending().await };
+    sleep(CONTENTION_INTERVAL).await;
+    while !held.is_contended() {
+        sleep(CONTENTION_INTERVAL).await;
+    }
+}
 
 pub(crate) struct Fetch {
     wait: Duration,
@@ -81,20 +92,21 @@ impl Fetch {
         if fields.only_closes(&named) {
             self.wait = Duration::ZERO;
         }
-        match Session::apply(&mut rotation.session, fields, named, &caller.account.budgets.sessions)
-        {
-            Ok(all) => {
-                let topic = |(key, partitions)| {
-                    WantedTopic::new(key, partitions, self.isolation, out.version >= 10)
-                };
-                self.topics = all.into_iter().map(topic).collect();
-            }
+        let budgets = &caller.account.budgets;
+        let all = match Session::apply(&mut rotation.session, fields, named, &budgets.sessions) {
+            Ok(all) => all,
             Err(code) => {
                 self.write(code, None, out);
                 return Reservation::default();
             }
-        }
-        let deadline = Instant::now() + self.wait;
+        };
+        let count = all.iter().map(|(_, partitions)| partitions.len()).sum();
+        let mut deadline = Instant::now() + self.wait;
+        let held = budgets.reserve_partitions(count).await;
+        let topic = |(key, partitions)| {
+            WantedTopic::new(key, partitions, self.isolation, out.version >= 10)
+        };
+        self.topics = all.into_iter().map(topic).collect();
         if self.isolation == Isolation::Committed {
             // If this fails, so does each partition that has records to read.
             _ = caller.account.committed_reader(&caller.app.options).await;
@@ -105,7 +117,6 @@ impl Fetch {
         if paid.await.is_err() {
             self.bytes_max = 0;
         }
-        let count = self.topics.iter().map(WantedTopic::partition_count).sum();
         let is_starting = rotation.has_grown_to(count) && self.bytes_min <= 1;
         let mut pause = REREAD_INTERVAL;
         loop {
@@ -151,6 +162,7 @@ impl Fetch {
                 Some(()) = changes.next() => {}
                 () = routes.outdated(&caller.app) => {}
                 () = sleep_until(deadline) => {}
+                () = contended(held.as_ref()) => deadline = Instant::now(),
             }
         }
     }

@@ -15,7 +15,7 @@ use tokio::time::{Instant, sleep};
 use super::stream::SharedStream;
 use super::tls::Socket;
 use crate::api::Key;
-use crate::budget::{Budgets, PRODUCE_BYTES_MAX, Reservation, SHARE_BYTES};
+use crate::budget::{Budget, Budgets, PRODUCE_BYTES_MAX, Reservation, SHARE_BYTES};
 use crate::error::Failure;
 use crate::wire::{Malformed, Writer};
 
@@ -28,6 +28,8 @@ const PART_BYTES: usize = 4 << 20;
 const SMALL_REQUEST_BYTES_MAX: usize = 16 * 1024;
 /// How long a client may hold memory that other clients are waiting for.
 const CONTENDED_TIME_MAX: Duration = Duration::from_secs(5);
+/// How long a client may hold memory while that is scarce. A slow link has time for one part.
+const SILENT_TIME_MAX: Duration = Duration::from_secs(30);
 /// The time limit for a transfer while no other client is waiting for its memory.
 const TRANSFER_TIME_MAX: Duration = Duration::from_mins(5);
 const READ_BYTES: usize = 8 * 1024;
@@ -75,10 +77,15 @@ impl From<ClientError> for Closed {
 /// Completes with the reason to disconnect after `time_max`, or earlier if other tasks are waiting
 /// for the `held` memory.
 pub(super) async fn stalled(held: &Reservation, time_max: Duration) -> Closed {
+    let is_wanted = |waited| held.is_contended() || (waited >= SILENT_TIME_MAX && held.is_scarce());
+    stalled_until(|waited| waited >= time_max || is_wanted(waited)).await
+}
+
+async fn stalled_until(is_over: impl Fn(Duration) -> bool) -> Closed {
     let began = Instant::now();
     loop {
         sleep(CONTENDED_TIME_MAX).await;
-        if held.is_contended() || began.elapsed() >= time_max {
+        if is_over(began.elapsed()) {
             return Closed::because("its request or response has held memory for too long");
         }
     }
@@ -93,7 +100,7 @@ pub(super) fn split(socket: Box<dyn Socket>, tcp: SharedStream) -> (FrameReader,
         returned: None,
         drained_at: Instant::now(),
     };
-    (reader, FrameWriter { output, chunks: VecDeque::new(), has_begun: false })
+    (reader, FrameWriter { output, chunks: VecDeque::new(), held: Vec::new(), has_begun: false })
 }
 
 pub(super) struct FrameReader {
@@ -230,6 +237,8 @@ impl FrameReader {
 pub(super) struct FrameWriter {
     output: WriteHalf<Box<dyn Socket>>,
     chunks: VecDeque<Bytes>,
+    /// The memory of buffered Produce responses.
+    held: Vec<Reservation>,
     /// The first byte of the next message has already been buffered.
     has_begun: bool,
 }
@@ -261,17 +270,36 @@ impl FrameWriter {
 
     pub(super) async fn send(&mut self, message: Writer, held: &Reservation) -> Result<(), Closed> {
         self.push(message)?;
-        self.flush(held).await
+        self.flush_until(|| stalled(held, TRANSFER_TIME_MAX)).await
     }
 
-    pub(super) async fn flush(&mut self, held: &Reservation) -> Result<(), Closed> {
+    /// Keeps `memory` until the buffered messages are sent.
+    pub(super) fn hold(&mut self, memory: Option<Reservation>) {
+        self.held.extend(memory);
+    }
+
+    pub(super) fn holds_memory(&self) -> bool {
+        !self.held.is_empty()
+    }
+
+    /// Sends the buffered Produce responses. They, and those in the queue, hold `partitions`.
+    pub(super) async fn flush(&mut self, partitions: &Budget) -> Result<(), Closed> {
+        let is_over = |waited| waited >= TRANSFER_TIME_MAX || partitions.is_contended();
+        self.flush_until(|| stalled_until(is_over)).await
+    }
+
+    async fn flush_until<F: Future<Output = Closed>>(
+        &mut self,
+        stall: impl Fn() -> F,
+    ) -> Result<(), Closed> {
         loop {
             tokio::select! {
                 biased;
                 written = self.write_part() => written?,
-                closed = stalled(held, TRANSFER_TIME_MAX) => return Err(closed),
+                closed = stall() => return Err(closed),
             }
             if self.chunks.is_empty() {
+                self.held.clear();
                 return Ok(());
             }
         }

@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep_until, timeout_at};
 
 use super::frames::{Closed, FrameWriter};
 use crate::api::StartedProduce;
-use crate::budget::Reservation;
+use crate::budget::{Budget, Reservation};
 use crate::wire::Writer;
 
 /// A connection is not read from while this many of its batches are unanswered.
@@ -24,7 +24,7 @@ pub(super) enum Response {
     /// A complete response, with the memory reserved for it.
     Ready(Reservation),
     /// A Produce response, whose body is written once all its appends have finished.
-    Produce(StartedProduce),
+    Produce(StartedProduce, Option<Reservation>),
     /// Sends only the first byte of the next response, to detect a closed socket.
     Probe,
 }
@@ -79,7 +79,7 @@ impl Responses {
     }
 
     pub(super) fn push(&self, response: Response, out: Writer, turn: OwnedSemaphorePermit) {
-        let refusal = matches!(&response, Response::Produce(started) if started.has_refusal())
+        let refusal = matches!(&response, Response::Produce(started, _) if started.has_refusal())
             .then(|| self.queued_refusals.clone());
         // Sending fails only if the connection is already closing, so the error is ignored.
         _ = self.queue.send((response, out, turn, refusal));
@@ -96,18 +96,22 @@ pub(super) async fn send_all(
     Outbox { mut queue, held_until }: Outbox,
     mut writer: FrameWriter,
     pauses: &ProcessPauses,
+    partitions: &Budget,
 ) -> Result<(), Closed> {
     let (mut awaits_retry, mut gathers_until, mut probed_for) = (false, None, None);
     // The last process pause after which refusals were sent. Holding back further ones would only
     // delay their retries.
     let mut released_for = None;
     while let Some((response, mut out, _turn, _refusal)) =
-        flush_before(&mut writer, gathers_until, queue.recv()).await?
+        flush_before(&mut writer, partitions, gathers_until, queue.recv()).await?
     {
         match response {
             Response::Ready(memory) => {
                 if gathers_until.take().is_some() {
                     released_for = pauses.settled_at();
+                }
+                if writer.holds_memory() {
+                    writer.flush(partitions).await?;
                 }
                 writer.send(out, &memory).await?;
             }
@@ -117,19 +121,21 @@ pub(super) async fn send_all(
                 gathers_until.take_if(|_| probed_for != pauses.settled_at());
                 writer.begin_early();
             }
-            Response::Produce(started) => {
+            Response::Produce(started, memory) => {
                 let has_backlog = started.throttle.has_delayed_others;
                 let finished = started.finish(&mut awaits_retry, &mut out);
-                let finished = flush_before(&mut writer, gathers_until, finished).await??;
+                let finished =
+                    flush_before(&mut writer, partitions, gathers_until, finished).await??;
                 let Some(is_refusal) = finished else { continue };
                 // Just after a process pause, probe the connection, and wait for the TCP reset that
                 // a disconnected client would send.
                 if let Some(at) = pauses.settled_at().filter(|at| Instant::now() < *at) {
                     probed_for = Some(at);
                     writer.begin_early();
-                    flush_before(&mut writer, None, sleep_until(at)).await?;
+                    flush_before(&mut writer, partitions, None, sleep_until(at)).await?;
                 }
                 writer.push(out)?;
+                writer.hold(memory);
                 let now = Instant::now();
                 let begins = || is_refusal.then(|| now + GATHER_TIME_MAX);
                 // Keep holding refusals back just after a process pause, because more requests may
@@ -146,13 +152,14 @@ pub(super) async fn send_all(
         }
         held_until.send_if_modified(|held| std::mem::replace(held, gathers_until) != gathers_until);
     }
-    writer.flush(&Reservation::default()).await
+    writer.flush(partitions).await
 }
 
 /// Awaits `next`. Flushes the buffered responses first, unless `next` is ready immediately or by
 /// `deadline`.
 async fn flush_before<F: Future>(
     writer: &mut FrameWriter,
+    partitions: &Budget,
     deadline: Option<Instant>,
     next: F,
 ) -> Result<F::Output, Closed> {
@@ -165,7 +172,7 @@ async fn flush_before<F: Future>(
         if let Some(ready) = ready {
             return Ok(ready);
         }
-        writer.flush(&Reservation::default()).await?;
+        writer.flush(partitions).await?;
     }
     Ok(next.await)
 }

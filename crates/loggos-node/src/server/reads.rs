@@ -133,7 +133,8 @@ impl ReadService {
         if self.cache.is_idle(at.io.now()) {
             self.cache.shrink();
         }
-        if let Some(read) = self.expansions.step(at.io.now(), self.limits.read_bytes_max / 8) {
+        let (bytes_max, budget) = (self.limits.read_bytes_max / 8, at.clients.memory().budget());
+        if let Some(read) = self.expansions.step(at.io.now(), bytes_max, budget) {
             self.finish(at, read);
         }
     }

@@ -74,7 +74,7 @@ impl Kafka {
         Kafka(stream)
     }
 
-    pub(super) fn send(&mut self, key: i16, version: i16, body: impl FnOnce(&mut Writer)) {
+    pub(crate) fn send(&mut self, key: i16, version: i16, body: impl FnOnce(&mut Writer)) {
         let (mut request, mut frame) = (Writer::new(version, false), Writer::new(0, false));
         request.i16(key);
         request.i16(version);
@@ -86,7 +86,7 @@ impl Kafka {
     }
 
     /// Returns the body of the next response, or `None` if the gateway has closed the connection.
-    pub(super) fn receive(&mut self) -> Option<Reader> {
+    pub(crate) fn receive(&mut self) -> Option<Reader> {
         let mut size = [0; 4];
         if let Err(error) = self.0.read_exact(&mut size) {
             assert_ne!(error.kind(), std::io::ErrorKind::WouldBlock, "the gateway is silent");
@@ -99,7 +99,7 @@ impl Kafka {
         Some(response)
     }
 
-    pub(super) fn call(
+    pub(crate) fn call(
         &mut self,
         key: i16,
         version: i16,

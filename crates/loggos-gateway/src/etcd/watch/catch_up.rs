@@ -2,21 +2,24 @@
 
 use std::collections::{HashMap, VecDeque};
 
-use futures_util::future::{AbortHandle, Abortable, BoxFuture, abortable};
-use futures_util::stream::FuturesUnordered;
-use futures_util::{FutureExt, StreamExt};
+use loggos_budget::Charge;
 use loggos_client::kv::{Event, KvError, Replied, Watch};
+use tokio::task::{AbortHandle, JoinSet};
+use tokio::time::sleep;
 
 use crate::common::limits::WATCH_PAGES_MAX;
-use crate::etcd::feed::{WatchId, next_page};
+use crate::common::revisions::bytes_of;
+use crate::etcd::context::Context;
+use crate::etcd::feed::{RETRY_PAUSE, WatchId};
 
-/// A watch with the page that it has read.
-pub(super) type Fetched = (WatchId, Watch, Result<Replied<Vec<Event>>, KvError>);
+/// A watch, with the page that it has read and the memory of that.
+pub(super) type Fetched = (WatchId, Result<Replied<Vec<Event>>, KvError>, Charge);
 
 #[derive(Default)]
 pub(super) struct CatchUp {
     waiting: VecDeque<(WatchId, Watch)>,
-    fetches: FuturesUnordered<Abortable<BoxFuture<'static, Fetched>>>,
+    /// Tasks go on while the client does not read, so they never keep other streams waiting.
+    fetches: JoinSet<Fetched>,
     handles: HashMap<WatchId, AbortHandle>,
 }
 
@@ -25,19 +28,9 @@ impl CatchUp {
         self.waiting.is_empty() && self.handles.is_empty()
     }
 
-    /// The pages that have been asked for and not taken yet.
-    pub(super) fn page_count(&self) -> usize {
-        self.handles.len()
-    }
-
     /// Queues the watch for one page.
     pub(super) fn push(&mut self, id: WatchId, watch: Watch) {
-        // Finish a partly read revision first, or every watch would hold a copy of it at once.
-        if watch.is_within_revision() {
-            self.waiting.push_front((id, watch));
-        } else {
-            self.waiting.push_back((id, watch));
-        }
+        self.waiting.push_back((id, watch));
     }
 
     pub(super) fn cancel(&mut self, id: WatchId) {
@@ -48,20 +41,30 @@ impl CatchUp {
     }
 
     /// Returns the next page of any watch, or `None` if no watch is behind. It is cancel safe.
-    pub(super) async fn next(&mut self) -> Option<Fetched> {
+    pub(super) async fn next(&mut self, at: &Context) -> Option<Fetched> {
         while self.handles.len() < WATCH_PAGES_MAX
             && let Some((id, mut watch)) = self.waiting.pop_front()
         {
+            let (app, account) = (at.port.app.clone(), at.caller.memory.account().clone());
             let fetch = async move {
-                let page = next_page(&mut watch).await;
-                (id, watch, page)
+                loop {
+                    match app.revision_readers.read(&mut watch).await {
+                        // As in etcd, a watch outlasts the loss of a quorum.
+                        Err(error) if error.is_transient() => sleep(RETRY_PAUSE).await,
+                        page => {
+                            let bytes = page.as_ref().map_or(0, |page| bytes_of(&page.value));
+                            return (id, page, account.charge(bytes));
+                        }
+                    }
+                }
             };
-            let (fetch, handle) = abortable(fetch.boxed());
-            self.fetches.push(fetch);
-            self.handles.insert(id, handle);
+            self.handles.insert(id, self.fetches.spawn(fetch));
         }
         loop {
-            if let Ok(fetched) = self.fetches.next().await? {
+            // A cancelled watch may have finished its page, and its id may be in use again.
+            if let Ok((task, fetched)) = self.fetches.join_next_with_id().await?
+                && self.handles.get(&fetched.0).is_some_and(|handle| handle.id() == task)
+            {
                 self.handles.remove(&fetched.0);
                 return Some(fetched);
             }

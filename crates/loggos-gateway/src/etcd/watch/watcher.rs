@@ -25,7 +25,7 @@ pub(super) struct Watcher {
     /// Whether the watch has had no event since the last round of progress notifications.
     pub is_idle: bool,
     pub _places: Vec<Admission>,
-    pub _memory: loggos_budget::Charge,
+    pub _memory: loggos_budget::Lasting,
 }
 
 impl Watcher {

@@ -18,7 +18,7 @@ use crate::caller::Caller;
 /// The most concurrent reads of one fetch.
 const CONCURRENCY: usize = 32;
 /// Limits the total size of concurrent reads, assuming that each returns the largest batch that its
-/// topic allows.
+/// topic allows. The limit is lower if the process has little memory to spare.
 const WAVE_BYTES_MAX: usize = 64 << 20;
 /// The minimum size limit of a read, unless the request allows less. A partition with a smaller
 /// backlog is not read ahead.
@@ -99,11 +99,15 @@ impl Rotation {
         let mut memory = budget.reserve(reserved).await;
         let (mut rest, mut bytes) = (&mut ready[..], 0);
         while !rest.is_empty() && bytes <= bytes_max / 2 && bytes < limit {
-            let mut shares = divide(rest, limit - bytes);
+            let wave_bytes_max = WAVE_BYTES_MAX.min(reserved + budget.spare_bytes());
+            let mut shares = divide(rest, limit - bytes, wave_bytes_max);
             if is_huge {
                 shares.truncate(1);
             }
             let wave = rest.split_off_mut(..shares.len()).expect("one share for each at most");
+            let worst_bytes: usize = wave.iter().map(|of| of.batch_bytes_max()).sum();
+            let _spare =
+                budget.charge_spare(worst_bytes.min(wave_bytes_max).saturating_sub(reserved));
             let reads = Vec::from_iter(wave.iter_mut().zip(shares).map(|(partition, share)| {
                 let started = ahead.extract_if(.., |ahead| partition.continues_with(ahead)).next();
                 partition.read(caller, share, started)
@@ -147,7 +151,7 @@ impl Rotation {
         bytes_max: usize,
     ) {
         let (ready, budget) = (self.ready(partitions), &caller.account.budgets.fetches);
-        for (partition, share) in ready.iter().zip(divide(&ready, bytes_max)) {
+        for (partition, share) in ready.iter().zip(divide(&ready, bytes_max, WAVE_BYTES_MAX)) {
             if (READ_BYTES_MIN..=share.min(partition.bytes_max))
                 .contains(&partition.expected_bytes())
                 && partition.size() <= OVERSIZE_RECORD_BYTES_MAX
@@ -162,12 +166,12 @@ impl Rotation {
 
 /// Divides `room` bytes among as many leading partitions as fit, but at least one. Returns the size
 /// limit of each partition's read.
-fn divide(partitions: &[&mut Partition], mut room: usize) -> Vec<usize> {
+fn divide(partitions: &[&mut Partition], mut room: usize, wave_bytes_max: usize) -> Vec<usize> {
     let (mut shares, mut worst_bytes) = (Vec::new(), 0);
     for partition in partitions.iter().take(CONCURRENCY) {
         let wanted = partition.expected_bytes().max(READ_BYTES_MIN.min(partition.bytes_max));
         worst_bytes += partition.batch_bytes_max().min(SHARE_BYTES);
-        if (wanted > room || worst_bytes > WAVE_BYTES_MAX) && !shares.is_empty() {
+        if (wanted > room || worst_bytes > wave_bytes_max) && !shares.is_empty() {
             break;
         }
         shares.push(wanted.min(room));

@@ -1,12 +1,13 @@
 //! Converts large Kafka batches into single records, for readers that cannot take whole batches.
 //!
 //! Each turn does one small step, so that appends are not held up. An unfinished expansion is kept
-//! for its reader's next request, which would otherwise decompress the batch from its start again.
+//! for its reader's next request if there is memory, or else the batch is decompressed again.
 
 use std::collections::VecDeque;
 use std::time::Duration;
 
 use loggos_base::{Instant, LogId, Position};
+use loggos_budget::{Budget, Lasting};
 use loggos_io::ConnId;
 use loggos_protocol::kafka::{Expansion, StoredBatch};
 use loggos_state::StoredRecords;
@@ -30,6 +31,8 @@ struct Cursor {
     /// The next record, once it has been expanded.
     record: Vec<u8>,
     expires_at: Instant,
+    /// `None` only while a read waits for it.
+    memory: Option<Lasting>,
 }
 
 #[derive(Debug, Default)]
@@ -56,11 +59,19 @@ impl Expansions {
     }
 
     pub(super) fn drop_conn(&mut self, conn: ConnId) {
+        if self.waiting.front().is_some_and(|(read, _)| read.conn == conn) {
+            self.unfinished.retain(|cursor| cursor.memory.is_some());
+        }
         self.waiting.retain(|(read, _)| read.conn != conn);
     }
 
     /// Expands about `bytes_max` bytes for the oldest read, and returns it if it is complete.
-    pub(super) fn step(&mut self, now: Instant, bytes_max: usize) -> Option<RecordRead> {
+    pub(super) fn step(
+        &mut self,
+        now: Instant,
+        bytes_max: usize,
+        budget: &Budget,
+    ) -> Option<RecordRead> {
         self.unfinished.retain(|cursor| cursor.expires_at >= now);
         let (read, large) = self.waiting.front_mut()?;
         let batch = StoredBatch::parse(&large.block).expect("the read has parsed it");
@@ -77,6 +88,7 @@ impl Expansions {
                 expansion: Expansion::owned(&batch),
                 record: Vec::new(),
                 expires_at: now,
+                memory: None,
             });
         let (mut bytes, mut wants_more) = (0, true);
         while wants_more && cursor.left > 0 && bytes <= bytes_max {
@@ -99,7 +111,12 @@ impl Expansions {
                 cursor.record.clear();
             }
         }
-        if cursor.left > 0 {
+        // A decoder's window can hold all that it has decompressed.
+        let cursor_bytes = large.block.len() + batch.block.plain_bytes;
+        if cursor.left > 0 && !wants_more && cursor.memory.is_none() {
+            cursor.memory = budget.account().try_keep(cursor_bytes);
+        }
+        if cursor.left > 0 && (wants_more || cursor.memory.is_some()) {
             self.unfinished.truncate(UNFINISHED_MAX - 1);
             self.unfinished.push_front(Cursor { expires_at: now + UNFINISHED_TIME_MAX, ..cursor });
             if wants_more {

@@ -1,0 +1,49 @@
+//! Lets only a few watches at a time read from the history of keys.
+//!
+//! A revision is delivered whole, and its size is known only once it has been read. So the budget
+//! cannot be asked beforehand, and hundreds of watches may all need the same large revision.
+
+use loggos_budget::Budget;
+use loggos_client::kv::{Event, KeyValue, KvError, Replied, Watch};
+use tokio::sync::Semaphore;
+use tokio::time::sleep;
+
+use crate::common::memory::RETRY_INTERVAL;
+
+/// One more watch may read for each of these in the budget.
+const READER_BYTES: usize = 32 << 20;
+const READERS_MAX: usize = 256;
+
+#[derive(Debug)]
+pub(crate) struct RevisionReaders {
+    turns: Semaphore,
+    budget: Budget,
+}
+
+impl RevisionReaders {
+    pub(crate) fn new(budget: Budget) -> RevisionReaders {
+        let turns = Semaphore::new((budget.bytes_max() / READER_BYTES).clamp(1, READERS_MAX));
+        RevisionReaders { turns, budget }
+    }
+
+    /// Like [`Watch::progress`], but continues until a revision that it has begun is complete. The
+    /// caller must charge the result at once, and must not keep a watch that is within a revision.
+    pub(crate) async fn read(&self, watch: &mut Watch) -> Result<Replied<Vec<Event>>, KvError> {
+        let _turn = self.turns.acquire().await;
+        while self.budget.is_tight() {
+            sleep(RETRY_INTERVAL).await;
+        }
+        loop {
+            let page = watch.progress().await?;
+            if !page.value.is_empty() || !watch.is_within_revision() {
+                return Ok(page);
+            }
+        }
+    }
+}
+
+/// The memory that these events take.
+pub(crate) fn bytes_of(events: &[Event]) -> usize {
+    let size = |event: &Event| event.kv.size() + event.previous.as_ref().map_or(0, KeyValue::size);
+    size_of_val(events) + events.iter().map(size).sum::<usize>()
+}
