@@ -195,7 +195,7 @@ pub(crate) struct ReadArgs {
     /// date such as 2026-01-31 (in UTC) or 2026-01-31T12:00:00Z, or milliseconds since 1970
     #[arg(long, value_name = "TIME", conflicts_with = "from")]
     pub since: Option<TimeOfDay>,
-    /// Start with the last N records of the log
+    /// Start N positions before the tail, including those of aborted or compacted records
     #[arg(long, short = 'n', value_name = "N", conflicts_with_all = ["from", "since"],
           value_parser = last_count)]
     pub last: Option<u64>,
