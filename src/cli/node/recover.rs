@@ -24,7 +24,7 @@ use loggos_log::{DataDir, Identity};
 use loggos_node::node::{Node, NodeOptions};
 use loggos_state::Mail;
 use loggos_sys::posix::{Posix, PosixOptions};
-use loggos_sys::shared::{DirLock, lock_data_dir, random_u128};
+use loggos_sys::shared::{DirLock, DirectStorage, lock_data_dir, random_u128};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
@@ -39,6 +39,9 @@ const WARNING: &str = "ACKNOWLEDGED RECORDS MAY BE LOST. Each log keeps the reco
     Positions after those may be assigned a second time, and fencing tokens and trims may be \
     rolled back. Transactions may be aborted or torn, even below those tails. Never start an \
     abandoned member again. Revoked access tokens may work again: check `loggos token list`.";
+
+/// Room for the two copies of each file that records the decision.
+const DECISION_BYTES: u64 = 256 << 10;
 
 const GAPS_ADVICE: &str = "SOME RECORDS ARE MISSING, because the survivors had not yet fetched \
     them or had already freed them. Once the survivors run, `loggos status` lists those that they \
@@ -233,9 +236,21 @@ impl Survivor {
     }
 }
 
+/// Refuses a disk without room for the decision, before any survivor has taken it. Other errors are
+/// reported when the directory is opened.
+fn check_space(data: &Path) -> Result<(), CliError> {
+    let free_bytes = DirectStorage::new(data).ok().and_then(|storage| storage.free_bytes().ok());
+    if free_bytes.is_some_and(|bytes| bytes < DECISION_BYTES) {
+        let data = data.display();
+        return Err(CliError::failed(format!("{data}: its disk is full: free 1 MiB on it first")));
+    }
+    Ok(())
+}
+
 /// Checks the directories, writes the decision, and reports.
 pub(crate) fn run(args: &RecoverArgs) -> Result<(), CliError> {
     let _owner_guards = Vec::from_iter(args.data.iter().map(|data| OwnerGuard::of_formatted(data)));
+    args.data.iter().try_for_each(|data| check_space(data))?;
     if args.inventory {
         return placed::print_inventories(args);
     } else if !args.plan.is_empty() {

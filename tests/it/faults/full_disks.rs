@@ -102,6 +102,21 @@ fn node_starts_after_a_torn_write_on_a_disk_that_another_file_has_filled() {
 }
 
 #[test]
+fn recover_changes_no_survivor_while_one_has_no_space() {
+    let Some(mut small) = OnSmallDisks::start(3, DISK_BYTES / 2) else { return };
+    (0..3).for_each(|index| small.cluster.kill_node(index));
+    small.take_free_space();
+    std::fs::remove_file(small.disks[0].mount().join("other")).expect("it is there");
+    let [first, second] = [0, 1].map(|index| small.cluster.nodes[index].data.to_str().unwrap());
+    let founding = || std::fs::read(format!("{first}/founding.toml")).expect("it is there");
+    let before = founding();
+    let output = run(&["recover", "--data", first, "--data", second, "--abandon-members", "3"]);
+    let said = String::from_utf8_lossy(&output.stderr);
+    assert!(!output.status.success() && said.contains("free 1 MiB"), "{said}");
+    assert_eq!(founding(), before);
+}
+
+#[test]
 fn placement_is_not_turned_on_without_space_for_its_map() {
     let Some(small) = OnSmallDisks::start(3, DISK_BYTES / 2) else { return };
     small.fill();
