@@ -267,7 +267,9 @@ impl Controller {
             if member.is_refused && self.reports.contains_key(&member.node) {
                 self.timers.await_replica(group, member.id);
             }
-            if member.is_hung && member.answers {
+            // A full replica that has lost its vote cannot fetch what it needs to get it back.
+            let is_stuck = member.is_hung || (member.is_full && !member.answers);
+            if is_stuck && (member.answers || self.reports.contains_key(&member.node)) {
                 self.timers.await_disk(group, member.id);
                 self.timers.avoid(member.node);
             }

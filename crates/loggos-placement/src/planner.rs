@@ -41,7 +41,8 @@ pub(crate) struct GroupFacts {
     pub segment_bytes: u64,
     /// The running nodes whose replica is lost.
     pub lost: Vec<NodeId>,
-    /// The running nodes whose disk has long stopped completing the replica's operations.
+    /// The running nodes whose disk has long hung, or is too full for the replica to regain its
+    /// vote.
     pub hung: Vec<NodeId>,
     /// The nodes whose replica has no room for appends.
     pub full: Vec<NodeId>,

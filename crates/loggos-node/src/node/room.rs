@@ -10,7 +10,8 @@
 //! fit an accept quorum without its reserves.
 
 use std::cell::Cell;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::num::NonZeroU64;
 
 use loggos_base::memory::BUFFER_BYTES_MAX;
 use loggos_base::{Batch, Instant, NodeId, Slot};
@@ -46,6 +47,8 @@ pub(super) struct QuorumRoom {
     token_policy: TokenPolicy,
     /// The members, running or not, whose last report showed room for appends.
     last_seen_with_room: BTreeSet<NodeId>,
+    /// The last reported reserve of the others, if they have reported one.
+    reserves: BTreeMap<NodeId, Option<NonZeroU64>>,
     /// The members, running or not, whose segments are too small for oversized appends.
     pub(super) with_small_segments: BTreeSet<NodeId>,
 }
@@ -122,6 +125,9 @@ impl QuorumRoom {
         let own = Resources {
             level: log.room_level(),
             append_bytes: left.map(|left| left.append_bytes).filter(|bytes| *bytes < ample),
+            reserve_bytes: left.filter(|_| log.room_level() < RoomLevel::Appends).and_then(
+                |left| NonZeroU64::new(left.bytes.saturating_sub(left.kept_bytes).max(1)),
+            ),
             lacks_key_memory: self.lacks_own_key_memory,
             lacks_store: self.lacks_store,
             is_hung: self.is_hung,
@@ -135,7 +141,9 @@ impl QuorumRoom {
         self.collect(now, own, core, peers);
         let is_small = |id: &&NodeId| peers.resources(**id).is_some_and(|of| of.has_small_segments);
         self.with_small_segments.extend(config.members.iter().filter(is_small));
+        self.reserves.retain(|id, _| config.members.contains(id));
         for id in &config.members {
+            self.reserves.extend(peers.resources(*id).map(|of| (*id, of.reserve_bytes)));
             match peers.resources(*id).or((*id == config.id).then_some(own)) {
                 Some(of) if of.level == RoomLevel::Appends => {
                     _ = self.last_seen_with_room.insert(*id)
@@ -171,7 +179,8 @@ impl QuorumRoom {
             bytes.filter(|_| log.admits_appends()).map(|bytes| log.appended_bytes() + bytes)
         };
         self.room_limit = limit(bytes);
-        let inflight_max = Some(inflight_bytes_max(options))
+        let reserve = self.reserves.values().flatten().min().copied();
+        let inflight_max = Some(inflight_bytes_max(options, reserve))
             .filter(|max| may_have_full_member && *max < config.window_bytes_max as u64);
         let inflight_left = inflight_max.map(|max| max.saturating_sub(inflight_bytes as u64));
         self.append_limit = limit(bytes.into_iter().chain(inflight_left).min());
@@ -303,9 +312,14 @@ impl QuorumRoom {
 /// How much may be in flight beside a full member. If another member fails, the full one must store
 /// all of it before a repair can be chosen. Its reserve is over half a segment, but the last
 /// request can exceed the limit by one entry, and the end of a segment can waste another.
-fn inflight_bytes_max(options: &LogOptions) -> u64 {
+///
+/// Each such failure uses up some of the reserve until space is freed, so only a part of the
+/// reported `reserve` is put at stake.
+fn inflight_bytes_max(options: &LogOptions, reserve: Option<NonZeroU64>) -> u64 {
     let margin = 2 * options.entry_bytes_max as u64;
-    (options.segment_bytes / 2).saturating_sub(margin).max(options.segment_bytes / 16)
+    let assumed =
+        (options.segment_bytes / 2).saturating_sub(margin).max(options.segment_bytes / 16);
+    reserve.map_or(assumed, |reserve| assumed.min(reserve.get() / 8))
 }
 
 #[cold]

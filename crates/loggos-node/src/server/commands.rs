@@ -166,11 +166,18 @@ pub(super) fn change_response(
             (false, format!("the leadership must first be transferred to node {to}"))
         }
         ChangeStep::AwaitLearner(node) => (false, format!("node {node} has to catch up")),
+        ChangeStep::AwaitDisk(node) => (
+            false,
+            format!(
+                "node {node} cannot catch up, because its disk is full or hangs: mend that, or run \
+                 `loggos member remove {node}` and add another node"
+            ),
+        ),
         ChangeStep::AwaitVoter(node) => (
             false,
             format!(
-                "node {node} has yet to store all records; if it is down or its disk is full, \
-                 replace it"
+                "node {node} has yet to store all records; if it is down, or its disk is full or \
+                 hangs, replace it"
             ),
         ),
     };

@@ -5,6 +5,7 @@
 //! is left to the core.
 
 use std::num::NonZeroU32;
+use std::num::NonZeroU64;
 
 use loggos_base::limits::{KIB, MEMBERS_MAX};
 use loggos_base::{Ballot, Batch, BlockPool, Checksum, Epoch, Extent, GroupId, NodeId, Slot};
@@ -309,6 +310,9 @@ pub struct Resources {
     pub level: RoomLevel,
     /// The disk space left for appends. `None` if it exceeds all that can be in flight.
     pub append_bytes: Option<u64>,
+    /// What a full member can still store for its quorum. It is sent in place of `append_bytes`.
+    /// `None` also from version 0.3.0, which sends 0.
+    pub reserve_bytes: Option<NonZeroU64>,
     /// Whether the member's key spaces have used up their share of its memory.
     pub lacks_key_memory: bool,
     /// Whether the member cannot use the tier's store.
@@ -376,7 +380,7 @@ impl Resources {
         let tokens = (self.token_policy as u8) << Resources::TOKEN_POLICY_SHIFT;
         let hung = if self.is_hung { Resources::HUNG } else { 0 };
         out.put_u8(memory | store | clients | segments | cleaning | tokens | hung);
-        out.put_u64(self.append_bytes.unwrap_or(u64::MAX));
+        out.put_u64(self.reserve_bytes.map(u64::from).or(self.append_bytes).unwrap_or(u64::MAX));
         out.put_u64(self.first_needed.0);
     }
 
@@ -390,6 +394,8 @@ impl Resources {
         };
         // Unknown flags are ignored, so that later versions can add some.
         let flags = fields.u8()?;
+        let bytes = Some(fields.u64()?).filter(|bytes| *bytes != u64::MAX);
+        let reserve_bytes = bytes.filter(|_| level < RoomLevel::Appends).and_then(NonZeroU64::new);
         Ok(Resources {
             level,
             lacks_key_memory: flags & Resources::LACKS_KEY_MEMORY != 0,
@@ -398,7 +404,8 @@ impl Resources {
             has_small_segments: flags & Resources::SMALL_SEGMENTS != 0,
             has_cleaning_room: flags & Resources::CLEANING_ROOM != 0,
             has_no_clients: flags & Resources::NO_CLIENTS != 0,
-            append_bytes: Some(fields.u64()?).filter(|bytes| *bytes != u64::MAX),
+            append_bytes: if reserve_bytes.is_some() { Some(0) } else { bytes },
+            reserve_bytes,
             first_needed: fields.slot()?,
             token_policy: match (flags >> Resources::TOKEN_POLICY_SHIFT) & 3 {
                 0 => TokenPolicy::Unknown,

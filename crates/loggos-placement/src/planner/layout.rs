@@ -206,6 +206,7 @@ impl<'a> Layout<'a> {
         let is_full = |node: &usize| {
             let reported = self.facts.nodes.get(&self.map.nodes[*node].id);
             reported.is_some_and(|facts| self.is_too_little(*node, facts.free_bytes))
+                || (0..self.voters.len()).any(|group| self.is_full(group, *node))
         };
         let full = (0..self.counts.len()).filter(is_full);
         full.filter(|node| !self.map.settings.is_paused && !self.is_busy(*node)).collect()

@@ -279,6 +279,17 @@ fn abandoned_voter_is_replaced_beside_a_full_one() {
 }
 
 #[test]
+fn disk_without_room_for_a_segment_is_relieved() {
+    let mut world = World::settled("----", 1);
+    let full = world.map.groups[0].nodes[1];
+    world.set_free(full.0, GB / 2);
+    world.facts.groups[0].as_mut().unwrap().full = vec![full];
+    plan(&mut world.map, &world.facts);
+    let plan = world.map.groups[0].pending.unwrap();
+    assert_eq!((plan.from, plan.reason), (Some(full), MoveReason::DiskSpace));
+}
+
+#[test]
 fn full_disk_is_relieved_and_not_filled_again() {
     let mut world = World::settled("----", 32);
     world.set_free(1, 0);

@@ -120,6 +120,8 @@ pub enum ChangeStep {
     AwaitVoter(NodeId),
     /// This learner must catch up.
     AwaitLearner(NodeId),
+    /// This learner cannot catch up, because its disk is full or hangs.
+    AwaitDisk(NodeId),
 }
 
 /// Whether an accept quorum holds everything up to the beginning of the epoch.
@@ -162,7 +164,10 @@ pub(crate) fn next_step(
     let is_new = |member: &&Member| current.voters().all(|voter| voter.node != member.node);
     let promoted = next.voters().find(is_new);
     if let Some(behind) = promoted.filter(|member| !is_ready(member)) {
-        return Ok(ChangeStep::AwaitLearner(behind.node));
+        let MemberProgress { is_full, is_hung, .. } = progress(behind.node);
+        let step =
+            if is_full || is_hung { ChangeStep::AwaitDisk } else { ChangeStep::AwaitLearner };
+        return Ok(step(behind.node));
     }
     let answers = |member: &&Member| progress(member.node).answers;
     let answering = next.voters().filter(answers).count();
@@ -354,19 +359,19 @@ mod tests {
     }
 
     /// The next step of leader 1. Members are healthy (.), down (x), on an old version (o), missing
-    /// records (r), lagging (l), hung (h) or full (f).
+    /// records (r), lagging (l), hung (h), full (f), or full and missing records (F).
     fn step(roles: &str, states: &str, change: MemberChange) -> Result<ChangeStep, ChangeRefusal> {
         let members = (1..).zip(roles.chars()).map(|(node, role)| member(node, role)).collect();
         let removed = vec![NodeId(9)];
         let current = Configuration { epoch: EPOCH, members, removed, ..Configuration::default() };
         let progress = |node: NodeId| {
             let state = states.as_bytes()[usize::from(node.0) - 1];
-            let held = if b"xr".contains(&state) { Epoch(4) } else { EPOCH };
+            let held = if b"xrF".contains(&state) { Epoch(4) } else { EPOCH };
             let lag = Some(LAG_SLOTS_MAX + u64::from(state == b'l'));
             MemberProgress {
                 answers: state != b'x',
                 is_hung: state == b'h',
-                is_full: state == b'f',
+                is_full: b"fF".contains(&state),
                 held,
                 lag,
                 feature_level_max: u16::from(state != b'o'),
@@ -394,6 +399,7 @@ mod tests {
         for states in ["..xx", "..xr", "..xl"] {
             assert_eq!(step("VVVL", states, votes(4, 3)), Ok(ChangeStep::AwaitLearner(NodeId(4))));
         }
+        assert_eq!(step("VVVL", "..xF", votes(4, 3)), Ok(ChangeStep::AwaitDisk(NodeId(4))));
         assert_eq!(proposed_voters(step("VVVL", "..x.", votes(4, 3))), [1, 2, 4]);
     }
 

@@ -130,7 +130,7 @@ impl ChangePlanner<'_> {
             votes: member.votes,
             answers: progress(member.node).answers,
             is_refused: self.peers.refusal(member.node).is_some(),
-            is_full: resources(member.node).level < RoomLevel::Appends,
+            is_full: progress(member.node).is_full,
             is_hung: resources(member.node).is_hung,
             lag_slots: lag_slots(member.node),
             holds_all: progress(member.node).held >= current.epoch,

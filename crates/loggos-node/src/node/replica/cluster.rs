@@ -130,7 +130,9 @@ impl Node {
                     return Err(Rejection::Overloaded);
                 }
             }
-            ChangeStep::AwaitVoter(_) | ChangeStep::AwaitLearner(_) => self.establish_epoch(now),
+            ChangeStep::AwaitVoter(_) | ChangeStep::AwaitLearner(_) | ChangeStep::AwaitDisk(_) => {
+                self.establish_epoch(now)
+            }
         }
         Ok(step)
     }
