@@ -7,7 +7,7 @@ use loggos_kafka::wire::{Reader, Writer};
 use super::client::{Kafka, batch, produce_at_leader, record, start};
 use super::groups::Consumer;
 use super::leader_epochs::leader;
-use super::transactions::{GROUP, Producer};
+use super::transactions::{GROUP, Producer, call};
 use crate::harness::{run, scratch_dir, wait_for};
 
 fn records(count: usize) -> Vec<u8> {
@@ -41,7 +41,7 @@ fn fetch(broker: &str, offset: i64, leader_epoch: i32) -> Result<i32, i16> {
 
 /// Fetches like kafka-python, with the epoch of its last record. Returns the partition's error.
 fn fetch_after_record(broker: &str, offset: i64, record_epoch: i32) -> i16 {
-    let mut response = Kafka::connect(broker).call(1, 12, |out| {
+    let mut response = call(&mut Kafka::connect(broker), 1, 12, |out| {
         [-1, 0, 1, i32::MAX].into_iter().for_each(|field| out.i32(field));
         out.i8(0);
         [0, -1].into_iter().for_each(|session| out.i32(session));
