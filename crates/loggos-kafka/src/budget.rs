@@ -64,7 +64,7 @@ impl Budgets {
         Budgets {
             huge_requests: budget(2 * PRODUCE_BYTES_MAX, 0, Rule::Waits),
             requests: budget(GATEWAY_BYTES, BYPASS_BYTES, Rule::Waits),
-            partitions: budget(process.bytes_max() / 4, 0, Rule::Overdraws),
+            partitions: budget(process.bytes_max() / 4, process.bytes_max() / 32, Rule::Overdraws),
             appends: budget(GATEWAY_BYTES, 0, Rule::Overdraws),
             fetches: budget(GATEWAY_BYTES, BYPASS_BYTES, Rule::Waits),
             huge_fetches: budget(GATEWAY_BYTES, 0, Rule::Waits),
@@ -256,6 +256,15 @@ mod tests {
         assert!(other.reserve(SHARE_BYTES).now_or_never().is_some());
         held.shrink_to(5);
         assert!(waiting.now_or_never().is_some());
+    }
+
+    #[test]
+    fn hundreds_of_partitions_pass_the_thousands_that_wait() {
+        let budgets = Budgets::new(&loggos_budget::Budget::of_process(512 << 20));
+        let _held = budgets.reserve_partitions(200_000).now_or_never().unwrap();
+        let mut waiting = Box::pin(budgets.reserve_partitions(200_000));
+        assert!((&mut waiting).now_or_never().is_none());
+        assert!(budgets.reserve_partitions(500).now_or_never().flatten().unwrap().is_contended());
     }
 
     #[test]
