@@ -100,33 +100,30 @@ impl CommittedTopics {
 
 impl OffsetCommit {
     async fn commit(&mut self, caller: &Caller) -> Result<(), Code> {
-        let of_group @ (shard, group) = (shard(caller, &self.group)?, self.group.as_str());
+        let (shard, group) = (shard(caller, &self.group)?, self.group.as_str());
         let mut offsets = self.topics.accept(caller).await?;
-        let outdated = outdated_offsets::find(caller, of_group, &self.claim, &offsets).await?;
-        let fallbacks = outdated_offsets::fallbacks(caller, of_group, &outdated, &offsets).await?;
+        let outdated =
+            outdated_offsets::find(caller, (shard, group), &self.claim, &offsets).await?;
+        let fallbacks = outdated_offsets::fallbacks(caller, (group, &self.claim), &offsets);
         // A member gets no error, because it would join again, and might then repeat the offset for
         // as long as the partition is quiet.
         let code = (self.claim.generation < 0).then_some(Code::UnknownMemberId);
         self.topics.leave_out(&outdated, code, &mut offsets);
         let result = shard.commit(group, self.claim.clone(), offsets).await;
-        if fallbacks.is_empty() {
+        let is_lost = !outdated.is_empty() || result == Err(Code::UnknownMemberId);
+        if !is_lost || fallbacks.is_empty() {
             return result;
         }
-        // A member that the group has lost can still leave them, until another one joins.
-        let claim = if result.is_ok() { self.claim.clone() } else { outsider() };
-        result.and(shard.commit(group, claim, fallbacks).await)
+        // Without an offset, the next consumer would follow `auto.offset.reset`, and might skip the
+        // new records.
+        result.and(shard.fill_in(group, fallbacks).await)
     }
-}
-
-/// The claim of a client that is no member.
-pub(super) fn outsider() -> Claim {
-    Claim { generation: -1, ..Claim::default() }
 }
 
 impl Call for OffsetCommit {
     fn decode(input: &mut Reader) -> Decoded<Self> {
         let (group, claim) = (input.string()?, input.since(1, |input| read_claim(input, 7))?);
-        let claim = claim.unwrap_or_else(outsider);
+        let claim = claim.unwrap_or(Claim { generation: -1, ..Claim::default() });
         if (2..=4).contains(&input.version) {
             let _retention_ms = input.i64()?;
         }

@@ -15,8 +15,8 @@ use crate::group_history::{Membership, Standing};
 use crate::groups::{Claim, Offset, OffsetsByTopic, Partitions, Shard, State};
 use crate::isolation::Isolation;
 
-/// An offset beyond the `end` from which offsets were reused, without the epoch that would show
-/// that it was read afterwards.
+/// An offset in a partition whose offsets were reused from `end` on, without the epoch that would
+/// show that it was read afterwards.
 struct Doubtful<'a> {
     topic: &'a str,
     index: i32,
@@ -32,7 +32,8 @@ pub(super) async fn find(
     claim: &Claim,
     offsets: &OffsetsByTopic,
 ) -> Result<Partitions, Code> {
-    let doubtful = beyond_divergence(caller, offsets);
+    let mut doubtful = diverged(caller, offsets);
+    doubtful.retain(|it| it.offset > it.end);
     if doubtful.is_empty() {
         return Ok(Partitions::new());
     }
@@ -65,32 +66,29 @@ pub(super) async fn find(
     Ok(partitions_of(&outdated))
 }
 
-/// The first reused offsets of the `outdated` partitions for which the group has none. Without one,
-/// its next consumer would follow `auto.offset.reset`, and might skip the new records.
-pub(super) async fn fallbacks(
+/// Where the sender of these offsets must continue, if it has outlived a restore, a recovery or
+/// their topic. Without an epoch, only a present or former member is taken to have read that far.
+pub(super) fn fallbacks(
     caller: &Caller,
-    (shard, group): (&Shard, &str),
-    outdated: &Partitions,
+    (group, claim): (&str, &Claim),
     offsets: &OffsetsByTopic,
-) -> Result<OffsetsByTopic, Code> {
+) -> OffsetsByTopic {
+    let has_read = |it: &Doubtful<'_>| {
+        it.has_old_epoch
+            || claim.generation >= 0
+            || caller.group_history.membership(group).is_some()
+    };
     let mut fallbacks = OffsetsByTopic::new();
-    if outdated.is_empty() {
-        return Ok(fallbacks);
+    for Doubtful { topic: name, index, offset, end, .. } in
+        diverged(caller, offsets).into_iter().filter(has_read)
+    {
+        let Some(topic) = caller.app.topics.cached(name) else { continue };
+        let (offset, leader_epoch) = (offset.min(end), topic.record_epoch());
+        let of_topic = fallbacks.entry(name.to_owned()).or_default();
+        of_topic.topic_id = topic.id;
+        of_topic.partitions.insert(index, Offset { offset, leader_epoch, metadata: String::new() });
     }
-    let stored = shard.fetch(group, Some(outdated.clone())).await?;
-    for Doubtful { topic: name, index, end, .. } in beyond_divergence(caller, offsets) {
-        if outdated.get(name).is_some_and(|indexes| indexes.contains(&index))
-            && let Some(topic) = caller.app.topics.cached(name)
-            && let old = stored.get(name).filter(|old| old.topic_id == topic.id)
-            && old.is_none_or(|old| !old.partitions.contains_key(&index))
-        {
-            let (leader_epoch, metadata) = (topic.record_epoch(), String::new());
-            let of_topic = fallbacks.entry(name.to_owned()).or_default();
-            of_topic.topic_id = topic.id;
-            of_topic.partitions.insert(index, Offset { offset: end, leader_epoch, metadata });
-        }
-    }
-    Ok(fallbacks)
+    fallbacks
 }
 
 /// Notes that a member has asked where to resume. Others who ask may only be monitoring the group.
@@ -116,7 +114,7 @@ fn partitions_of(positions: &[Doubtful<'_>]) -> Partitions {
     partitions
 }
 
-fn beyond_divergence<'a>(caller: &Caller, offsets: &'a OffsetsByTopic) -> Vec<Doubtful<'a>> {
+fn diverged<'a>(caller: &Caller, offsets: &'a OffsetsByTopic) -> Vec<Doubtful<'a>> {
     let mut doubtful = Vec::new();
     for (name, of_topic) in offsets {
         let Some(topic) = caller.app.topics.cached(name) else { continue };
@@ -126,7 +124,6 @@ fn beyond_divergence<'a>(caller: &Caller, offsets: &'a OffsetsByTopic) -> Vec<Do
             let of_epoch = topic.diverges_at(index, leader_epoch).filter(|_| leader_epoch > 0);
             if leader_epoch < topic.record_epoch()
                 && let Some(end) = of_epoch.or(arrival.map(|it| it.end(index)))
-                && offset > end as i64
             {
                 let (end, has_old_epoch) = (end as i64, of_epoch.is_some());
                 doubtful.push(Doubtful { topic: name, index, offset, end, has_old_epoch });

@@ -4,7 +4,7 @@ use loggos_protocol::transaction::{GroupSet, Transactor};
 
 use super::call::Call;
 use super::group_requests::{read_claim, shard};
-use super::offset_commit::{CommittedTopics, outsider};
+use super::offset_commit::CommittedTopics;
 use super::outdated_offsets;
 use crate::caller::Caller;
 use crate::error::Code;
@@ -45,7 +45,7 @@ impl Call for TxnOffsetCommit {
     fn decode(input: &mut Reader) -> Decoded<Self> {
         let (id, group, user) = (input.string()?, input.string()?, read_transactor(input)?);
         let claim = input.since(3, |input| read_claim(input, 3))?;
-        let claim = claim.unwrap_or_else(outsider);
+        let claim = claim.unwrap_or(Claim { generation: -1, ..Claim::default() });
         let topics = CommittedTopics::decode(input, |input| input.since(2, Reader::i32))?;
         Ok(Self { id, group, user, claim, topics })
     }

@@ -84,6 +84,10 @@ impl Group {
                 offsets::commit(&mut self.offsets, offsets, step)?;
                 Reply::Done
             }
+            Request::FillIn(offsets) => {
+                offsets::fill_in(&mut self.offsets, offsets, step)?;
+                Reply::Done
+            }
             Request::CommitInTransaction(claim, offsets, user) => {
                 self.permit_transaction(&claim, &offsets, step)?;
                 offsets::check_room(&self.offsets, &offsets, step)?;

@@ -71,6 +71,8 @@ pub(super) enum Request {
     ConsumerHeartbeat(Box<Heartbeat>),
     Leave(Vec<Identity>),
     Commit(Claim, OffsetsByTopic),
+    /// Stores the offsets of those partitions that have none, whoever the members are.
+    FillIn(OffsetsByTopic),
     CommitInTransaction(Claim, OffsetsByTopic, Transactor),
     /// Reads the committed offsets of these partitions, or of all partitions if `None`.
     Fetch(Option<Partitions>),

@@ -27,6 +27,24 @@ pub(super) fn commit(
     Ok(())
 }
 
+/// Like [`commit`], for the partitions that have no offset, not even a pending one.
+pub(super) fn fill_in(
+    committed: &mut Offsets,
+    mut topics: OffsetsByTopic,
+    step: &mut Step,
+) -> Result<(), Code> {
+    let (present, pending) = (committed.all(), committed.pending.partitions());
+    for (name, offsets) in &mut topics {
+        let present = present.get(name).filter(|of| of.topic_id == offsets.topic_id);
+        offsets.partitions.retain(|index, _| {
+            present.is_none_or(|of| !of.partitions.contains_key(index))
+                && pending.get(name).is_none_or(|of| !of.contains(index))
+        });
+    }
+    topics.retain(|_, offsets| !offsets.partitions.is_empty());
+    commit(committed, topics, step)
+}
+
 /// Proposes the records of offsets that take effect only if the transaction of `user` commits.
 /// Returns the reply if there is nothing to append.
 pub(super) fn propose(

@@ -129,6 +129,11 @@ impl Shard {
         self.ask(group, Request::Commit(claim, offsets)).await.map(drop)
     }
 
+    /// Commits the offsets of those partitions that have none, whoever the group's members are.
+    pub async fn fill_in(&self, group: &str, offsets: OffsetsByTopic) -> Result<(), Code> {
+        self.ask(group, Request::FillIn(offsets)).await.map(drop)
+    }
+
     /// Stores offsets that take effect if the open transaction of `user` commits. That transaction
     /// must have joined the Paxos group of the shard's log.
     pub async fn commit_in_transaction(

@@ -7,7 +7,7 @@ use loggos_kafka::wire::{Reader, Writer};
 use super::client::{Kafka, batch, produce_at_leader, record, start};
 use super::groups::Consumer;
 use super::leader_epochs::leader;
-use super::transactions::{GROUP, Producer, call};
+use super::transactions::{GROUP, Producer};
 use crate::harness::{run, scratch_dir, wait_for};
 
 fn records(count: usize) -> Vec<u8> {
@@ -37,30 +37,6 @@ fn fetch(broker: &str, offset: i64, leader_epoch: i32) -> Result<i32, i16> {
     _ = (response.i64(), response.i64(), response.i64(), response.i32());
     let mut first = Reader::new(response.bytes().unwrap(), 0, false);
     if code == 0 { Ok(first.i64().and(first.i32()).and(first.i32()).unwrap()) } else { Err(code) }
-}
-
-/// Fetches like kafka-python, with the epoch of its last record. Returns the partition's error.
-fn fetch_after_record(broker: &str, offset: i64, record_epoch: i32) -> i16 {
-    let mut response = call(&mut Kafka::connect(broker), 1, 12, |out| {
-        [-1, 0, 1, i32::MAX].into_iter().for_each(|field| out.i32(field));
-        out.i8(0);
-        [0, -1].into_iter().for_each(|session| out.i32(session));
-        out.structs(["t"], |out, name| {
-            out.string(name);
-            out.structs([0], |out, index| {
-                [index, -1].into_iter().for_each(|field| out.i32(field));
-                out.i64(offset);
-                out.i32(record_epoch);
-                out.i64(-1);
-                out.i32(i32::MAX);
-            });
-        });
-        out.empty_array();
-        out.string("");
-    });
-    _ = (response.i32(), response.i16(), response.i32());
-    _ = (response.array(Reader::string), response.array(Reader::i32));
-    response.i16().unwrap()
 }
 
 /// Asks OffsetForLeaderEpoch about partition 0 of `t`.
@@ -234,10 +210,6 @@ fn a_topic_that_is_created_again_has_none_of_the_earlier_records() {
     let results = [first, second, of_apache_kafka].map(|it| consumer.commit_with_epoch(5, it));
     assert_eq!(results, [Err(Code::UnknownMemberId.into()), Ok(()), Ok(())]);
 
-    let fetches = [(3, first), (0, first), (3, second), (3, of_apache_kafka)];
-    let codes = fetches.map(|(offset, epoch)| fetch_after_record(&brokers[0], offset, epoch));
-    assert_eq!(codes, [Code::FencedLeaderEpoch.into(), 0, 0, 0]);
-
     let (mut member, _) = Consumer::at_coordinator(&brokers, "without offsets");
     member.join().unwrap();
     assert_eq!(member.commit_with_epoch(3, first), Ok(()));
@@ -251,13 +223,37 @@ fn a_group_that_is_newer_than_the_backup_resumes_at_the_first_reused_offset() {
     assert_eq!(produce_at_leader(&brokers, &records(10)), Ok(0));
     let (folder, old_epoch) = (scratch_dir(), Seen::at(&brokers[0]).record_epoch);
     cluster.command(&format!("backup --to {}/set", folder.path().display())).unwrap();
-    let (mut member, _) = Consumer::at_coordinator(&brokers, "g");
-    member.join().unwrap();
+    let commits =
+        [("ahead", 20, old_epoch, 10), ("behind", 6, old_epoch, 6), ("plain", 20, -1, 10)];
+    let members = commits.map(|(group, ..)| {
+        let (mut member, _) = Consumer::at_coordinator(&brokers, group);
+        member.join().map(|()| member).unwrap()
+    });
 
     let (restored, brokers) = start(1, &[]);
     restored.command(&format!("restore --from {}/set", folder.path().display())).unwrap();
     assert_eq!(produce_at_leader(&brokers, &records(15)), Ok(10));
-    member.kafka = Consumer::at_coordinator(&brokers, "g").0.kafka;
-    assert!(member.commit_with_epoch(20, old_epoch).is_err(), "the group has lost its member");
-    assert_eq!(member.fetch("t"), Ok((10, String::new())));
+    Consumer::at_coordinator(&brokers, "ahead").0.join().unwrap();
+    for (mut member, (group, offset, epoch, stored)) in members.into_iter().zip(commits) {
+        member.kafka = Consumer::at_coordinator(&brokers, group).0.kafka;
+        assert_eq!(member.commit_with_epoch(offset, epoch), Err(Code::UnknownMemberId.into()));
+        assert_eq!(member.fetch("t"), Ok((stored, String::new())), "{group}");
+    }
+    let (mut tool, _) = Consumer::at_coordinator(&brokers, "mistyped");
+    assert_eq!(tool.commit("t", 9999, ""), Err(Code::UnknownMemberId.into()));
+    assert_eq!(tool.fetch("t"), Ok((-1, String::new())));
+}
+
+#[test]
+fn an_outdated_commit_leaves_the_offset_of_an_open_transaction() {
+    let (_cluster, brokers) = start(1, &[]);
+    let (mut stale, _) = Consumer::at_coordinator(&brokers, GROUP);
+    stale.kafka.create_topic("t", 1);
+    assert_eq!(produce_at_leader(&brokers, &records(5)), Ok(0));
+    let of_earlier_topic = Seen::at(&brokers[0]).record_epoch - 1;
+    let mut producer = Producer::start(&brokers[0], false);
+    assert_eq!(producer.send_offset(5), Ok(()));
+    assert_eq!(stale.commit_with_epoch(3, of_earlier_topic), Err(Code::UnknownMemberId.into()));
+    assert_eq!(producer.end(true), Ok(()));
+    wait_for("the offset is committed", || stale.fetch("t").ok().filter(|it| it.0 == 5));
 }

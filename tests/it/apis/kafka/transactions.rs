@@ -45,12 +45,7 @@ fn checked(response: &mut Reader) -> Result<(), i16> {
 }
 
 /// Sends a request in the flexible encoding, and returns the response after its header.
-pub(super) fn call(
-    kafka: &mut Kafka,
-    key: i16,
-    version: i16,
-    body: impl FnOnce(&mut Writer),
-) -> Reader {
+fn call(kafka: &mut Kafka, key: i16, version: i16, body: impl FnOnce(&mut Writer)) -> Reader {
     let mut out = Writer::new(version, true);
     out.tags();
     body(&mut out);

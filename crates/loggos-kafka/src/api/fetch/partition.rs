@@ -42,27 +42,20 @@ pub(super) struct Wanted {
     pub offset: u64,
     /// The leader epoch that the consumer knows, or -1.
     leader_epoch: i32,
-    /// The epoch of the record before `offset`, or -1. Few consumers send it.
-    record_epoch: i32,
 }
 
 impl Wanted {
     #[inline]
     pub(super) fn decode(input: &mut Reader) -> Decoded<Wanted> {
         let (index, leader_epoch) = (input.i32()?, input.since(9, Reader::i32)?.unwrap_or(-1));
-        let (offset, record_epoch) =
-            (input.i64()? as u64, input.since(12, Reader::i32)?.unwrap_or(-1));
-        let _start_of_replica = input.since(5, Reader::i64)?;
-        let bytes_max = input.i32()?.clamp(1, READ_BYTES_MAX);
-        Ok(Wanted { index, bytes_max, offset, leader_epoch, record_epoch })
+        let offset = input.i64()? as u64;
+        let _for_replicas = (input.since(12, Reader::i32)?, input.since(5, Reader::i64)?);
+        Ok(Wanted { index, bytes_max: input.i32()?.clamp(1, READ_BYTES_MAX), offset, leader_epoch })
     }
 
-    /// Whether the consumer has missed a restore, a recovery or the topic's creation, so that it
-    /// must check its offset.
+    /// Whether the consumer has missed a restore or a recovery, so that it must check its offset.
     pub(super) fn predates(&self, topic: &Topic) -> bool {
-        let reused = || topic.diverges_at(self.index, self.record_epoch);
         (0..topic.leader_epoch_min()).contains(&self.leader_epoch)
-            || (self.record_epoch > 0 && reused().is_some_and(|first| self.offset > first))
     }
 }
 
