@@ -40,8 +40,7 @@ const RECOVERY_RETRY_PAUSE: Duration = Duration::from_millis(250);
 
 /// Builds the catalog entry for a new topic, with a random id and no logs yet.
 pub(crate) fn new_topic(name: &str, partitions: i32) -> Topic {
-    let epoch = epoch_min();
-    Topic {
+    beginning_now(Topic {
         name: name.to_owned(),
         id: u128::from_le_bytes(random()),
         logs: Vec::new(),
@@ -55,9 +54,14 @@ pub(crate) fn new_topic(name: &str, partitions: i32) -> Topic {
         assignments: BTreeMap::new(),
         phase: Phase::Changing,
         cluster: None,
-        base_epoch: Some(epoch),
-        divergences: vec![Divergence::creation(epoch)],
-    }
+        base_epoch: None,
+        divergences: Vec::new(),
+    })
+}
+
+fn beginning_now(topic: Topic) -> Topic {
+    let epoch = epoch_min();
+    Topic { base_epoch: Some(epoch), divergences: vec![Divergence::creation(epoch)], ..topic }
 }
 
 /// Returns the codec and level that the topic's `compression.type` requires, or `None` to keep the
@@ -216,7 +220,10 @@ impl Topics {
         topic: Topic,
     ) -> Result<bool, ClientError> {
         let name = topic.name.clone();
-        let is_written = self.catalog.swap(&name, rows.get(&name), Some(topic)).await?;
+        let old = rows.get(&name);
+        // The request may have waited for the deletion of an earlier topic with the same epoch.
+        let topic = if old.is_none() { beginning_now(topic) } else { topic };
+        let is_written = self.catalog.swap(&name, old, Some(topic)).await?;
         if is_written {
             self.settle(&name).await?;
         }

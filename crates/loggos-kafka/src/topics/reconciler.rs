@@ -13,6 +13,7 @@ use tokio::time::sleep;
 
 use super::arrival::{note_arrival, unnoted_arrival};
 use super::{Phase, Topic};
+use crate::epoch_clock::outlast;
 use crate::settings::Settings;
 
 /// The most logs of one topic that are worked on at a time.
@@ -223,6 +224,9 @@ impl Reconciler<'_> {
         for logs in logs.chunks(LOGS_AT_ONCE) {
             try_join_all(logs.iter().map(|log| self.client.delete_log(*log))).await?;
         }
+        // The next topic of this name must get a higher epoch, or consumers could not tell that its
+        // offsets start over.
+        outlast(row.value.record_epoch()).await;
         self.catalog.swap(&row.value.name, Some(row), None).await.map(drop)
     }
 

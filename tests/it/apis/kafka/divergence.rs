@@ -197,9 +197,8 @@ fn a_recovery_ends_the_epoch_and_moves_offsets_back() {
 fn a_topic_that_is_created_again_has_none_of_the_earlier_records() {
     let (_cluster, brokers) = start(1, &[]);
     let mut kafka = Kafka::connect(&brokers[0]);
-    let [first, second] = [0, 1100].map(|pause_ms| {
+    let [first, second] = [(); 2].map(|()| {
         _ = kafka.delete_topics(&["t"]);
-        std::thread::sleep(std::time::Duration::from_millis(pause_ms));
         kafka.create_topic("t", 1);
         assert_eq!(produce_at_leader(&brokers, &records(5)), Ok(0));
         Seen::at(&brokers[0]).record_epoch

@@ -39,18 +39,17 @@ pub(super) fn leader(broker: &str) -> (usize, i32) {
 }
 
 #[test]
-fn a_topic_that_is_created_again_later_has_a_higher_epoch() {
+fn a_topic_that_is_created_again_has_a_higher_epoch() {
     let (_cluster, brokers) = start(1, &[]);
     let mut kafka = Kafka::connect(&brokers[0]);
-    let [first, second] = [0, 1100].map(|pause_ms| {
-        std::thread::sleep(std::time::Duration::from_millis(pause_ms));
+    let epochs = [(); 3].map(|()| {
         kafka.create_topic("t", 1);
         let epoch =
             wait_for("it has an epoch", || Some(leader(&brokers[0]).1).filter(|of| *of >= 0));
         assert_eq!(kafka.delete_topics(&["t"]), [0]);
         epoch
     });
-    assert!(second > first, "{first}, and then {second}");
+    assert!(epochs.is_sorted_by(|earlier, later| earlier < later), "{epochs:?}");
 }
 
 #[test]
