@@ -17,7 +17,8 @@ use crate::isolation::Isolation;
 
 /// An offset in a partition whose offsets were reused from `end` on, without the epoch that would
 /// show that it was read afterwards.
-struct Doubtful<'a> {
+#[derive(Clone, Copy)]
+pub(super) struct Doubtful<'a> {
     topic: &'a str,
     index: i32,
     offset: i64,
@@ -30,10 +31,9 @@ pub(super) async fn find(
     caller: &Caller,
     (shard, group): (&Shard, &str),
     claim: &Claim,
-    offsets: &OffsetsByTopic,
+    doubtful: &[Doubtful<'_>],
 ) -> Result<Partitions, Code> {
-    let mut doubtful = diverged(caller, offsets);
-    doubtful.retain(|it| it.offset > it.end);
+    let doubtful = Vec::from_iter(doubtful.iter().copied().filter(|it| it.offset > it.end));
     if doubtful.is_empty() {
         return Ok(Partitions::new());
     }
@@ -71,7 +71,7 @@ pub(super) async fn find(
 pub(super) fn fallbacks(
     caller: &Caller,
     (group, claim): (&str, &Claim),
-    offsets: &OffsetsByTopic,
+    doubtful: &[Doubtful<'_>],
 ) -> OffsetsByTopic {
     let has_read = |it: &Doubtful<'_>| {
         it.has_old_epoch
@@ -80,7 +80,7 @@ pub(super) fn fallbacks(
     };
     let mut fallbacks = OffsetsByTopic::new();
     for Doubtful { topic: name, index, offset, end, .. } in
-        diverged(caller, offsets).into_iter().filter(has_read)
+        doubtful.iter().copied().filter(has_read)
     {
         let Some(topic) = caller.app.topics.cached(name) else { continue };
         let (offset, leader_epoch) = (offset.min(end), topic.record_epoch());
@@ -114,7 +114,7 @@ fn partitions_of(positions: &[Doubtful<'_>]) -> Partitions {
     partitions
 }
 
-fn diverged<'a>(caller: &Caller, offsets: &'a OffsetsByTopic) -> Vec<Doubtful<'a>> {
+pub(super) fn doubtful<'a>(caller: &Caller, offsets: &'a OffsetsByTopic) -> Vec<Doubtful<'a>> {
     let mut doubtful = Vec::new();
     for (name, of_topic) in offsets {
         let Some(topic) = caller.app.topics.cached(name) else { continue };

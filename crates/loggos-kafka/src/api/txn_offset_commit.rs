@@ -27,7 +27,8 @@ impl TxnOffsetCommit {
     async fn commit(&mut self, caller: &Caller, version: i16) -> Result<(), Code> {
         let (id, shard) = (TransactionalId::new(caller, &self.id)?, shard(caller, &self.group)?);
         let offsets = self.topics.accept(caller).await?;
-        let outdated = outdated_offsets::find(caller, (shard, &self.group), &self.claim, &offsets);
+        let doubtful = outdated_offsets::doubtful(caller, &offsets);
+        let outdated = outdated_offsets::find(caller, (shard, &self.group), &self.claim, &doubtful);
         if !outdated.await?.is_empty() {
             // A member must keep its id, or else the group would wait until its session expires.
             let is_member = self.claim.generation >= 0;

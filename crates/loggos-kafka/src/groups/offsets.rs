@@ -33,7 +33,9 @@ pub(super) fn fill_in(
     mut topics: OffsetsByTopic,
     step: &mut Step,
 ) -> Result<(), Code> {
-    let (present, pending) = (committed.all(), committed.pending.partitions());
+    let wanted = topics.iter().map(|(name, of)| (name.clone(), of.partitions.keys().copied()));
+    let present = committed.select(wanted.map(|(name, of)| (name, of.collect())).collect());
+    let pending = committed.pending.partitions();
     for (name, offsets) in &mut topics {
         let present = present.get(name).filter(|of| of.topic_id == offsets.topic_id);
         offsets.partitions.retain(|index, _| {
