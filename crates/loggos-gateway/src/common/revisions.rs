@@ -44,6 +44,10 @@ impl RevisionReaders {
 
 /// The memory that these events take.
 pub(crate) fn bytes_of(events: &[Event]) -> usize {
-    let size = |event: &Event| event.kv.size() + event.previous.as_ref().map_or(0, KeyValue::size);
-    size_of_val(events) + events.iter().map(size).sum::<usize>()
+    size_of_val(events) + events.iter().map(content_bytes).sum::<usize>()
+}
+
+/// The size of an event's keys and values.
+pub(crate) fn content_bytes(event: &Event) -> usize {
+    event.kv.size() + event.previous.as_ref().map_or(0, KeyValue::size)
 }

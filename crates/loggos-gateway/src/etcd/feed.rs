@@ -10,12 +10,13 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
 use loggos_client::kv::{
-    Event, Header, KeyRange, KeySpace, KeyValue, KvError, Rejection, Replied, Revision, Watch,
+    Event, Header, KeyRange, KeySpace, KvError, Rejection, Replied, Revision, Watch,
 };
 use tokio::sync::Notify;
 
 use super::range_index::RangeIndex;
 use crate::common::limits::WATCH_INBOX_BYTES_MAX;
+use crate::common::revisions::content_bytes;
 
 pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
@@ -71,7 +72,7 @@ impl Feed {
         let mut by_stream: HashMap<StreamId, Matches> = HashMap::new();
         let mut overflowing = Vec::new();
         for event in events.into_iter().map(Arc::new) {
-            let size = event.kv.size() + event.previous.as_ref().map_or(0, KeyValue::size);
+            let size = content_bytes(&event);
             let mut charged = None;
             for (stream, id) in self.index.candidates(&event.kv.key) {
                 let inbox = &self.inboxes[&stream];
@@ -250,6 +251,8 @@ impl Drop for Subscription {
 
 #[cfg(test)]
 mod tests {
+    use loggos_client::kv::KeyValue;
+
     use super::*;
 
     #[test]
