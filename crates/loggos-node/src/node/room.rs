@@ -45,10 +45,8 @@ pub(super) struct QuorumRoom {
     is_hung: bool,
     has_no_clients: bool,
     token_policy: TokenPolicy,
-    /// The members, running or not, whose last report showed room for appends.
-    last_seen_with_room: BTreeSet<NodeId>,
-    /// The last reported reserve of the others, if they have reported one.
-    reserves: BTreeMap<NodeId, Option<NonZeroU64>>,
+    /// The last report of each member, running or not.
+    last_reports: BTreeMap<NodeId, Resources>,
     /// The members, running or not, whose segments are too small for oversized appends.
     pub(super) with_small_segments: BTreeSet<NodeId>,
 }
@@ -141,19 +139,14 @@ impl QuorumRoom {
         self.collect(now, own, core, peers);
         let is_small = |id: &&NodeId| peers.resources(**id).is_some_and(|of| of.has_small_segments);
         self.with_small_segments.extend(config.members.iter().filter(is_small));
-        self.reserves.retain(|id, _| config.members.contains(id));
-        for id in &config.members {
-            self.reserves.extend(peers.resources(*id).map(|of| (*id, of.reserve_bytes)));
-            match peers.resources(*id).or((*id == config.id).then_some(own)) {
-                Some(of) if of.level == RoomLevel::Appends => {
-                    _ = self.last_seen_with_room.insert(*id)
-                }
-                Some(_) => _ = self.last_seen_with_room.remove(id),
-                None => {}
-            }
+        self.last_reports.retain(|id, _| config.members.contains(id));
+        for &id in &config.members {
+            let report = peers.resources(id).or((id == config.id).then_some(own));
+            self.last_reports.extend(report.map(|of| (id, of)));
         }
-        let may_have_full_member =
-            config.members.iter().any(|id| !self.last_seen_with_room.contains(id));
+        let may_be_full =
+            |id| self.last_reports.get(id).is_none_or(|of| of.level < RoomLevel::Appends);
+        let may_have_full_member = config.members.iter().any(may_be_full);
 
         // If too few members respond, assume that there is room: "disk full" would be misleading.
         let quorum = self.of_quorum(core, |of| of.level).unwrap_or_default();
@@ -179,7 +172,8 @@ impl QuorumRoom {
             bytes.filter(|_| log.admits_appends()).map(|bytes| log.appended_bytes() + bytes)
         };
         self.room_limit = limit(bytes);
-        let reserve = self.reserves.values().flatten().min().copied();
+        let others = self.last_reports.iter().filter(|(id, _)| **id != config.id);
+        let reserve = others.filter_map(|(_, of)| of.reserve_bytes).min();
         let inflight_max = Some(inflight_bytes_max(options, reserve))
             .filter(|max| may_have_full_member && *max < config.window_bytes_max as u64);
         let inflight_left = inflight_max.map(|max| max.saturating_sub(inflight_bytes as u64));
