@@ -239,11 +239,11 @@ impl Controller {
             Some(replica) if replica.condition == ReplicaCondition::Opening => false,
             _ => self.timers.replica_silence(group, of.id) >= repair_after,
         });
-        let has_hung =
+        let is_stuck =
             |of: &&ReplicaProgress| self.timers.disk_silence(group, of.id) >= repair_after;
         let learners = || state.members.iter().filter(|of| !of.votes).map(|of| of.node);
         GroupFacts {
-            hung: state.members.iter().filter(has_hung).map(|member| member.node).collect(),
+            stuck: state.members.iter().filter(is_stuck).map(|member| member.node).collect(),
             full: state.members.iter().filter(|of| of.is_full).map(|member| member.node).collect(),
             next_id: state.next_id,
             bytes: state.bytes,

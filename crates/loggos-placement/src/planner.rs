@@ -43,7 +43,7 @@ pub(crate) struct GroupFacts {
     pub lost: Vec<NodeId>,
     /// The running nodes whose disk has long hung, or is too full for the replica to regain its
     /// vote.
-    pub hung: Vec<NodeId>,
+    pub stuck: Vec<NodeId>,
     /// The nodes whose replica has no room for appends.
     pub full: Vec<NodeId>,
     /// Whether every member answers the leader.
@@ -123,17 +123,17 @@ pub(crate) fn plan(map: &mut ClusterMap, facts: &Facts) -> bool {
 }
 
 /// Removes the members on nodes that `loggos recover` has left out of the map. Beside a full or
-/// hung voter, a group has no quorum without a further one, so they are replaced instead.
+/// stuck voter, a group has no quorum without a further one, so they are replaced instead.
 fn remove_abandoned(map: &mut ClusterMap, facts: &Facts) {
     for group in 0..map.groups.len() {
         let is_unknown = |id: &NodeId| map.nodes.iter().all(|node| node.id != *id);
         let placement = &map.groups[group];
         if placement.pending.is_none()
-            && let Some(GroupFacts { next_id: id, learner, full, hung, .. }) = facts.group(group)
+            && let Some(GroupFacts { next_id: id, learner, full, stuck, .. }) = facts.group(group)
             && let Some(from) = placement.nodes.iter().copied().chain(*learner).find(is_unknown)
         {
             let reason = MoveReason::Repair;
-            let is_needed = placement.nodes.contains(&from) && full.len() + hung.len() > 0;
+            let is_needed = placement.nodes.contains(&from) && full.len() + stuck.len() > 0;
             let target =
                 is_needed.then(|| Layout::new(map, facts).best_target(group, None, reason));
             let to = target.and_then(Result::ok).map(|node| map.nodes[node].id);
@@ -174,8 +174,8 @@ fn required_move(layout: &Layout<'_>, group: usize) -> Result<Option<Proposal>, 
     if let gone @ Some(_) = find(&|node| layout.is_gone(node)) {
         return replace(gone, MoveReason::Repair);
     }
-    if let hung @ Some(_) = find(&|node| layout.is_hung(group, node))
-        && let Ok(replacement) = replace(hung, MoveReason::Repair)
+    if let stuck @ Some(_) = find(&|node| layout.is_stuck(group, node))
+        && let Ok(replacement) = replace(stuck, MoveReason::Repair)
     {
         return Ok(replacement);
     }
@@ -244,7 +244,7 @@ pub(crate) fn needs_repair_besides(
     staying.any(|node| {
         layout.is_gone(node)
             || layout.is_lost(group, node)
-            || (layout.is_hung(group, node) && is_replaceable(node))
+            || (layout.is_stuck(group, node) && is_replaceable(node))
     })
 }
 

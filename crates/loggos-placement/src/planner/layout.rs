@@ -167,9 +167,9 @@ impl<'a> Layout<'a> {
         facts.is_some_and(|facts| facts.lost.contains(&self.map.nodes[node].id))
     }
 
-    pub(super) fn is_hung(&self, group: usize, node: usize) -> bool {
+    pub(super) fn is_stuck(&self, group: usize, node: usize) -> bool {
         let facts = self.facts.group(group);
-        facts.is_some_and(|facts| facts.hung.contains(&self.map.nodes[node].id))
+        facts.is_some_and(|facts| facts.stuck.contains(&self.map.nodes[node].id))
     }
 
     pub(super) fn is_full(&self, group: usize, node: usize) -> bool {
