@@ -103,9 +103,10 @@ impl OffsetCommit {
         let (shard, group) = (shard(caller, &self.group)?, self.group.as_str());
         let mut offsets = self.topics.accept(caller).await?;
         let doubtful = outdated_offsets::doubtful(caller, &offsets);
+        // Before any wait, in which the topic might be created again.
+        let fallbacks = outdated_offsets::fallbacks(caller, (group, &self.claim), &doubtful);
         let outdated =
             outdated_offsets::find(caller, (shard, group), &self.claim, &doubtful).await?;
-        let fallbacks = outdated_offsets::fallbacks(caller, (group, &self.claim), &doubtful);
         // A member gets no error, because it would join again, and might then repeat the offset for
         // as long as the partition is quiet.
         let code = (self.claim.generation < 0).then_some(Code::UnknownMemberId);

@@ -67,16 +67,17 @@ pub(super) async fn find(
 }
 
 /// Where the sender of these offsets must continue, if it has outlived a restore, a recovery or
-/// their topic. Without an epoch, only a present or former member is taken to have read that far.
+/// their topic. Without an epoch, only a present or former member is taken to have read that far,
+/// and only until a member has resumed in the partition.
 pub(super) fn fallbacks(
     caller: &Caller,
     (group, claim): (&str, &Claim),
     doubtful: &[Doubtful<'_>],
 ) -> OffsetsByTopic {
+    let was_member = || claim.generation >= 0 || caller.group_history.membership(group).is_some();
     let has_read = |it: &Doubtful<'_>| {
-        it.has_old_epoch
-            || claim.generation >= 0
-            || caller.group_history.membership(group).is_some()
+        let standing = || caller.app.standings.get((group, it.topic, it.index));
+        it.has_old_epoch || (was_member() && standing() != Some(Standing::Resumed))
     };
     let mut fallbacks = OffsetsByTopic::new();
     for Doubtful { topic: name, index, offset, end, .. } in

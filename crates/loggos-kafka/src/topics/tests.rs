@@ -108,11 +108,13 @@ fn a_reader_diverges_at_the_lowest_end_since_its_epoch() {
 
 #[test]
 fn a_reader_from_another_restore_of_the_topic_starts_over() {
-    let mut topic = new_topic("t", 1);
-    let created = topic.record_epoch();
-    topic.note_divergence(2, vec![100], created + 20);
-    let ends = [0, 10, 20].map(|later| topic.diverges_at(0, created + later));
-    assert_eq!(ends, [Some(100), Some(0), None]);
+    let of_release_0_3 = Topic { divergences: Vec::new(), ..new_topic("t", 1) };
+    for mut topic in [new_topic("t", 1), of_release_0_3] {
+        let created = topic.record_epoch();
+        topic.note_divergence(2, vec![100], created + 20);
+        let ends = [0, 10, 20].map(|later| topic.diverges_at(0, created + later));
+        assert_eq!(ends, [Some(100), Some(0), None]);
+    }
 }
 
 #[test]

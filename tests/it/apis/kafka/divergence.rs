@@ -238,6 +238,14 @@ fn a_group_that_is_newer_than_the_backup_resumes_at_the_first_reused_offset() {
         assert_eq!(member.commit_with_epoch(offset, epoch), Err(Code::UnknownMemberId.into()));
         assert_eq!(member.fetch("t"), Ok((stored, String::new())), "{group}");
     }
+    // This member has only ever read the restored topic.
+    let (mut member, _) = Consumer::at_coordinator(&brokers, "later");
+    member.join().unwrap();
+    assert_eq!(member.fetch("t"), Ok((-1, String::new())));
+    member.member = "removed".to_owned();
+    assert_eq!(member.commit("t", 24, ""), Err(Code::UnknownMemberId.into()));
+    assert_eq!(member.fetch("t"), Ok((-1, String::new())));
+
     let (mut tool, _) = Consumer::at_coordinator(&brokers, "mistyped");
     assert_eq!(tool.commit("t", 9999, ""), Err(Code::UnknownMemberId.into()));
     assert_eq!(tool.fetch("t"), Ok((-1, String::new())));

@@ -20,7 +20,7 @@ pub(super) struct Consumer {
     pub(super) kafka: Kafka,
     group: &'static str,
     generation: i32,
-    member: String,
+    pub(super) member: String,
 }
 
 fn checked(response: &mut Reader) -> Result<(), i16> {

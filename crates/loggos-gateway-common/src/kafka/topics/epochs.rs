@@ -58,8 +58,9 @@ impl Topic {
     /// base epoch to at least `epoch_min`.
     pub fn note_divergence(&mut self, cluster: u128, ends: Vec<u64>, epoch_min: i32) {
         let epoch = epoch_min.max(self.record_epoch().saturating_add(1));
-        self.base_epoch = Some(epoch);
-        let all = &mut self.divergences;
+        let (before, all) = (self.base_epoch.replace(epoch), &mut self.divergences);
+        // An entry of 0.3.0 has only the epoch of its creation.
+        all.extend(before.filter(|_| all.is_empty()).map(Divergence::creation));
         all.push(Divergence { cluster: Some(cluster), epoch, ends });
         // Merging the oldest two can make a consumer repeat records, but never skip any.
         let oldest = usize::from(all[0].is_creation());
