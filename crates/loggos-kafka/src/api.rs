@@ -56,6 +56,7 @@ use std::ops::RangeInclusive;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
+use loggos_budget::{Charge, EXHAUSTED};
 
 use crate::caller::Caller;
 use crate::error::{Code, Failure};
@@ -72,6 +73,10 @@ pub(crate) use topic_lookup::TopicKey;
 
 /// Used as the first flexible version of a request that never uses the flexible encoding.
 const NEVER: i16 = i16::MAX;
+/// About what an array element of a request takes while that is served.
+const ELEMENT_BYTES: usize = 100;
+/// Decoding may add this much to a request's size without being counted.
+const UNCOUNTED_BYTES_MAX: usize = 64 * 1024;
 
 /// A Kafka API (request type) and the versions of it that the gateway supports.
 pub(crate) struct Api {
@@ -98,11 +103,16 @@ macro_rules! apis {
 
         impl Request {
             /// Serves any request but Produce and Fetch.
-            pub(crate) async fn serve(mut self, caller: &Caller, out: &mut Writer) -> Decoded<()> {
+            pub(crate) async fn serve(
+                mut self,
+                caller: &Caller,
+                out: &mut Writer,
+            ) -> Result<(), Failure> {
                 // A trait object keeps the compiler from inlining every handler here.
-                let served: BoxFuture<'_, ()> = match self.api.key {
+                let (served, _decoded): (BoxFuture<'_, ()>, _) = match self.api.key {
                     $($(Key::$name => {
-                        Box::pin(<$call>::decode(&mut self.body)?.serve(caller, out))
+                        let (call, memory) = self.decode(caller, <$call>::decode)?;
+                        (Box::pin(call.serve(caller, out)), memory)
                     })?)*
                     Key::Produce | Key::Fetch => unreachable!("the connection serves these"),
                 };
@@ -227,6 +237,29 @@ impl Request {
         let mut body = Reader::new(header.into_rest(), version, version >= api.flexible_from);
         body.tags()?;
         Ok(Request { api, correlation_id, client_id, body })
+    }
+
+    /// Decodes the body, and counts the memory that this adds. Fails if there is no room for it.
+    pub(crate) fn decode<T>(
+        &mut self,
+        caller: &Caller,
+        decode: fn(&mut Reader) -> Decoded<T>,
+    ) -> Result<(T, Option<Charge>), Failure> {
+        let encoded_bytes = self.body.size();
+        Ok((decode(&mut self.body)?, self.charge_elements(caller, encoded_bytes)?))
+    }
+
+    fn charge_elements(
+        &self,
+        caller: &Caller,
+        encoded_bytes: usize,
+    ) -> Result<Option<Charge>, Failure> {
+        let added = (self.body.element_count() * ELEMENT_BYTES).saturating_sub(encoded_bytes);
+        let charge = || {
+            let charge = caller.account.budgets.requests.try_charge_queued(added);
+            charge.ok_or_else(|| Code::RequestTimedOut.because(EXHAUSTED))
+        };
+        (added > UNCOUNTED_BYTES_MAX).then(charge).transpose()
     }
 
     /// Starts the response, with its header.

@@ -68,8 +68,9 @@ impl Budgets {
             appends: budget(GATEWAY_BYTES, 0, Rule::Overdraws),
             fetches: budget(GATEWAY_BYTES, BYPASS_BYTES, Rule::Waits),
             huge_fetches: budget(GATEWAY_BYTES, 0, Rule::Waits),
-            // Sessions stay while their clients are idle, so they must never fill the process's.
-            sessions: budget(GATEWAY_BYTES.min(process.bytes_max() / 4), 0, Rule::Waits),
+            // Sessions stay while their clients are idle, so they must leave room for the largest
+            // request.
+            sessions: budget(GATEWAY_BYTES.min(process.bytes_max() / 16), 0, Rule::Waits),
         }
     }
 
@@ -170,6 +171,18 @@ impl Budget {
     /// Counts memory that is already allocated, and that has yet to wait for its reservation.
     pub(crate) fn try_charge(&self, bytes: usize) -> Option<Charge> {
         self.process.try_charge(bytes)
+    }
+
+    /// Like [`Budget::try_charge`], for memory that no stall can free. It never takes the last
+    /// quarter of the process's budget, which is for new requests.
+    pub(crate) fn try_charge_queued(&self, bytes: usize) -> Option<Charge> {
+        self.process.budget().has_room_for_retry(bytes).then(|| self.process.charge(bytes))
+    }
+
+    /// Makes `held` count as at least `bytes` in the process's budget.
+    pub(crate) fn cover(&self, held: &mut Reservation, bytes: usize) {
+        let charge = held.charge.get_or_insert_with(|| self.process.charge(0));
+        charge.resize(charge.bytes().max(bytes));
     }
 
     /// How much of `bytes` to reserve, for a caller that can manage with less. Once half of the

@@ -106,7 +106,7 @@ async fn run(
     let (first_batches, rotation, checked_at, backlog) = Default::default();
     let probed_for = app.pauses.settled_at().filter(|at| *at < Instant::now());
     let ((responses, queue), partitions) =
-        (Responses::new(), caller.account.budgets.partitions.clone());
+        (Responses::new(writer.stall()), caller.account.budgets.partitions.clone());
     let connection = Connection {
         reader,
         responses,
@@ -184,7 +184,7 @@ impl Connection {
                 if request.api.key.may_undo_later_requests() {
                     self.probe_after_pause().await;
                 }
-                self.responses.drained().await;
+                self.responses.drained(&memory).await?;
                 Box::pin(self.serve_alone(request, &memory)).await?;
                 // Polling `closed` buffers any requests that have arrived meanwhile.
                 self.reader.closed().now_or_never();
@@ -233,24 +233,25 @@ impl Connection {
         received_at: Instant,
     ) -> Result<(), Closed> {
         let began_at = Instant::now();
-        let (produce, out) = (Produce::decode(&mut request.body)?, request.response());
+        let (produce, decoded) = request.decode(&self.caller, Produce::decode)?;
+        let (out, batches) = (request.response(), produce.batch_count());
         let (wants_response, bytes) = (produce.wants_response, produce.bytes());
         let mut results = None;
         if wants_response {
             if let Err(closed) = self.check_order(began_at, produce.timeout) {
                 // Let the responses reach the client first. Closing a socket with unread requests
                 // resets it, which can discard them.
-                self.responses.drained().await;
+                self.responses.drained(&memory).await?;
                 sleep(SETTLING_TIME).await;
                 return Err(closed);
             }
             // Wait for space in the response queue before probing, because the process may be
             // paused during this wait too.
-            drop(self.responses.take_turn(produce.batch_count()).await);
-            results = self.caller.account.budgets.reserve_partitions(produce.batch_count()).await;
+            drop(self.responses.take_turn_holding(batches, &memory).await?);
+            results = self.caller.account.budgets.reserve_partitions(batches).await;
             self.probe_after_pause().await;
         }
-        let turn = self.responses.take_turn(produce.batch_count()).await;
+        let turn = self.responses.take_turn_holding(batches, &memory).await?;
         let order = (&mut self.backlog.refused, &self.chain);
         let start = produce.start(&self.caller, &mut self.first_batches, order, received_at);
         let mut started = tokio::select! {
@@ -271,7 +272,7 @@ impl Connection {
         started.throttle.has_delayed_others = self.reader.has_more();
         let throttle = started.throttle;
         self.responses.push(Response::Produce(started, results), out, turn);
-        drop((request, memory));
+        drop((request, memory, decoded));
         // Do not read the next request until usage is within the quota again, so that it takes no
         // memory while it waits.
         throttle.wait_until_paid().await;
@@ -319,8 +320,13 @@ impl Connection {
         }
         let serve = async {
             if key == Key::Fetch {
-                let fetch = Fetch::decode(&mut request.body)?;
-                return Ok(fetch.serve(&self.caller, &mut self.rotation, &mut out).await);
+                let (fetch, _decoded) = request.decode(&self.caller, Fetch::decode)?;
+                let mut memory = fetch.serve(&self.caller, &mut self.rotation, &mut out).await;
+                // Only the records are reserved, but idle partitions also add to the response.
+                if out.size() > SMALL_RESPONSE_BYTES_MAX {
+                    self.caller.account.budgets.fetches.cover(&mut memory, out.size());
+                }
+                return Ok(memory);
             }
             request.serve(&self.caller, &mut out).await?;
             if self.caller.must_reconnect.load(Ordering::Relaxed) {

@@ -2,6 +2,7 @@
 
 use std::io::{BufRead, Write};
 use std::net::TcpStream;
+use std::ops::RangeInclusive;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -151,6 +152,20 @@ fn a_large_revision_reaches_many_watches() {
     assert_eq!(event.matches("\"key\"").count(), 1500);
 }
 
+/// Sends a fetch that names the partition of `t` this many times.
+fn fetch_repeatedly(consumer: &mut Kafka, count: usize) {
+    consumer.send(1, 4, |out| {
+        [-1, 60_000, 1, 1000].into_iter().for_each(|field| out.i32(field));
+        out.i8(0);
+        out.array(["t"], Writer::string);
+        out.array(0..count, |out, _| {
+            out.i32(0);
+            out.i64(0);
+            out.i32(1000);
+        });
+    });
+}
+
 #[test]
 fn the_partitions_of_kafka_requests_are_counted() {
     let node = Node::start();
@@ -158,18 +173,7 @@ fn the_partitions_of_kafka_requests_are_counted() {
     consumer.create_topic("t", 1);
     let exceeds = |bytes| wait_for("it is counted", || node.used_bytes().filter(|it| *it > bytes));
     // The first fetch of so many partitions does not wait.
-    for _ in 0..2 {
-        consumer.send(1, 4, |out| {
-            [-1, 60_000, 1, 1000].into_iter().for_each(|field| out.i32(field));
-            out.i8(0);
-            out.array(["t"], Writer::string);
-            out.array(0..5000, |out, _| {
-                out.i32(0);
-                out.i64(0);
-                out.i32(1000);
-            });
-        });
-    }
+    (0..2).for_each(|_| fetch_repeatedly(&mut consumer, 5000));
     consumer.receive().unwrap();
     exceeds(1 << 20);
     // Its answer is too large for the sockets, and is never read.
@@ -183,6 +187,31 @@ fn the_partitions_of_kafka_requests_are_counted() {
     exceeds(12 << 20);
     drop((consumer, producer));
     wait_for("the memory returns", || node.used_bytes().filter(|used| *used < 1 << 20));
+}
+
+#[test]
+fn unread_kafka_responses_without_records_are_counted() {
+    let node = Node::start();
+    let (mut consumer, mut producer) = (Kafka::connect(&node.kafka), Kafka::connect(&node.kafka));
+    consumer.create_topic("t", 1);
+    let holds = |mib: RangeInclusive<u64>| {
+        wait_for("it is counted", || node.used_bytes().filter(|used| mib.contains(&(used >> 20))))
+    };
+    // The request has 3 MB, and its response 5.7 MB.
+    fetch_repeatedly(&mut consumer, 190_000);
+    holds(5..=5);
+    drop(consumer);
+    holds(0..=0);
+    producer.send(0, 8, |out| {
+        out.nullable_string(None);
+        out.i16(-1_i16);
+        out.i32(30_000);
+        out.array(0..190_000, |out, _| {
+            out.string("a-topic-that-names-no-partition");
+            out.i32(0);
+        });
+    });
+    holds(16..=16);
 }
 
 #[test]

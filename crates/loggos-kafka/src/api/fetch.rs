@@ -100,7 +100,7 @@ impl Fetch {
                 return Reservation::default();
             }
         };
-        let count = all.iter().map(|(_, partitions)| partitions.len()).sum();
+        let count = all.iter().map(|(_, partitions)| partitions.len().max(1)).sum();
         let mut deadline = Instant::now() + self.wait;
         let held = budgets.reserve_partitions(count).await;
         let topic = |(key, partitions)| {
@@ -127,7 +127,7 @@ impl Fetch {
             // On a node that is cut off, lookups and reads would take long to time out.
             let read = tokio::select! {
                 biased;
-                read = self.read(caller, rotation) => Some(read),
+                read = self.read(caller, rotation, held.as_ref()) => Some(read),
                 () = routes.outdated(&caller.app) => None,
             };
             let Some((bytes, bytes_max, memory)) = read else {
@@ -190,6 +190,7 @@ impl Fetch {
         &mut self,
         caller: &Caller,
         rotation: &mut Rotation,
+        held: Option<&Reservation>,
     ) -> (usize, usize, Reservation) {
         self.find_bounds(caller).await;
         let ration = caller.account.budgets.fetches.ration(RESPONSE_BYTES_MAX);
@@ -197,7 +198,7 @@ impl Fetch {
         self.partitions
             .iter_mut()
             .for_each(|partition| partition.is_rationed = ration < RESPONSE_BYTES_MAX / 4);
-        let (bytes, memory) = rotation.read(caller, &mut self.partitions, bytes_max).await;
+        let (bytes, memory) = rotation.read(caller, &mut self.partitions, bytes_max, held).await;
         (bytes, bytes_max, memory)
     }
 

@@ -91,8 +91,9 @@ impl Produce {
         })
     }
 
+    /// A topic without partitions counts as one, because it takes memory too.
     pub(crate) fn batch_count(&self) -> usize {
-        self.topics.iter().map(|(_, partitions)| partitions.len()).sum()
+        self.topics.iter().map(|(_, partitions)| partitions.len().max(1)).sum()
     }
 
     pub(crate) fn bytes(&self) -> usize {

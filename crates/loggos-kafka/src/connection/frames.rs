@@ -3,11 +3,14 @@
 use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::io::{self, IoSlice};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::Poll;
 use std::time::Duration;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use futures_util::FutureExt;
+use futures_util::future::join;
 use loggos_client::ClientError;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, ReadHalf, WriteHalf};
 use tokio::time::{Instant, sleep};
@@ -100,7 +103,8 @@ pub(super) fn split(socket: Box<dyn Socket>, tcp: SharedStream) -> (FrameReader,
         returned: None,
         drained_at: Instant::now(),
     };
-    (reader, FrameWriter { output, chunks: VecDeque::new(), held: Vec::new(), has_begun: false })
+    let (chunks, held, stall) = Default::default();
+    (reader, FrameWriter { output, chunks, held, has_begun: false, stall })
 }
 
 pub(super) struct FrameReader {
@@ -234,6 +238,21 @@ impl FrameReader {
     }
 }
 
+/// Shows whether a client has stopped reading its responses.
+#[derive(Clone, Default)]
+pub(super) struct WriteStall(Arc<AtomicBool>);
+
+impl WriteStall {
+    pub(super) fn set(&self, is_stalled: bool) {
+        self.0.store(is_stalled, Ordering::Relaxed);
+    }
+
+    /// Completes with the reason to disconnect, once the stall keeps others from the `held` memory.
+    pub(super) async fn blocks(&self, held: &Reservation) -> Closed {
+        stalled_until(|_| self.0.load(Ordering::Relaxed) && held.is_contended()).await
+    }
+}
+
 pub(super) struct FrameWriter {
     output: WriteHalf<Box<dyn Socket>>,
     chunks: VecDeque<Bytes>,
@@ -241,9 +260,14 @@ pub(super) struct FrameWriter {
     held: Vec<Reservation>,
     /// The first byte of the next message has already been buffered.
     has_begun: bool,
+    stall: WriteStall,
 }
 
 impl FrameWriter {
+    pub(super) fn stall(&self) -> WriteStall {
+        self.stall.clone()
+    }
+
     pub(super) fn is_empty(&self) -> bool {
         self.chunks.is_empty()
     }
@@ -292,12 +316,18 @@ impl FrameWriter {
         &mut self,
         stall: impl Fn() -> F,
     ) -> Result<(), Closed> {
+        let shown = self.stall();
         loop {
+            let show = async {
+                sleep(CONTENDED_TIME_MAX).await;
+                shown.set(true);
+            };
             tokio::select! {
                 biased;
                 written = self.write_part() => written?,
-                closed = stall() => return Err(closed),
+                (closed, ()) = join(stall(), show) => return Err(closed),
             }
+            shown.set(false);
             if self.chunks.is_empty() {
                 self.held.clear();
                 return Ok(());

@@ -9,7 +9,7 @@ use loggos_gateway_common::pauses::ProcessPauses;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch};
 use tokio::time::{Instant, sleep_until, timeout_at};
 
-use super::frames::{Closed, FrameWriter};
+use super::frames::{Closed, FrameWriter, WriteStall};
 use crate::api::StartedProduce;
 use crate::budget::{Budget, Reservation};
 use crate::wire::Writer;
@@ -38,6 +38,7 @@ pub(super) struct Responses {
     /// write buffer.
     queued_refusals: Arc<()>,
     held_until: watch::Receiver<Option<Instant>>,
+    stall: WriteStall,
 }
 
 /// The receiving end of the [`Responses`] queue.
@@ -47,11 +48,12 @@ pub(super) struct Outbox {
 }
 
 impl Responses {
-    pub(super) fn new() -> (Responses, Outbox) {
+    pub(super) fn new(stall: WriteStall) -> (Responses, Outbox) {
         let ((queue, receiver), (holder, held_until)) =
             (mpsc::unbounded_channel(), watch::channel(None));
         let room = Arc::new(Semaphore::new(UNANSWERED_MAX));
-        let responses = Responses { queue, room, queued_refusals: Arc::default(), held_until };
+        let responses =
+            Responses { queue, room, queued_refusals: Arc::default(), held_until, stall };
         (responses, Outbox { queue: receiver, held_until: holder })
     }
 
@@ -68,9 +70,23 @@ impl Responses {
         turn.await.expect("the semaphore is never closed")
     }
 
+    /// Like [`Responses::take_turn`], for a request that holds memory. Fails if others need that
+    /// while the client does not read.
+    pub(super) async fn take_turn_holding(
+        &self,
+        batches: usize,
+        held: &Reservation,
+    ) -> Result<OwnedSemaphorePermit, Closed> {
+        tokio::select! {
+            biased;
+            turn = self.take_turn(batches) => Ok(turn),
+            closed = self.stall.blocks(held) => Err(closed),
+        }
+    }
+
     /// Waits until all earlier requests are answered.
-    pub(super) async fn drained(&self) {
-        drop(self.take_turn(UNANSWERED_MAX).await);
+    pub(super) async fn drained(&self, held: &Reservation) -> Result<(), Closed> {
+        self.take_turn_holding(UNANSWERED_MAX, held).await.map(drop)
     }
 
     /// Sends the first byte of the next response, once all earlier requests are answered.
@@ -175,4 +191,25 @@ async fn flush_before<F: Future>(
         writer.flush(partitions).await?;
     }
     Ok(next.await)
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::time::timeout;
+
+    use super::*;
+    use crate::budget::{Budgets, SHARE_BYTES};
+
+    #[tokio::test(start_paused = true)]
+    async fn a_request_loses_its_memory_only_behind_responses_that_are_not_read() {
+        let stall = WriteStall::default();
+        let (responses, _outbox) = Responses::new(stall.clone());
+        let _unanswered = responses.take_turn(1).await;
+        let budgets = Budgets::new(&Default::default()).share();
+        let contended = budgets.requests.reserve(SHARE_BYTES).await;
+        let drained = |held| timeout(Duration::from_mins(1), responses.drained(held));
+        assert!(drained(&contended).await.is_err(), "the cluster may be slow");
+        stall.set(true);
+        assert!(drained(&contended).await.unwrap().is_err());
+    }
 }

@@ -43,6 +43,11 @@ impl Reader {
         self.rest.len()
     }
 
+    /// How many array elements have been read.
+    pub fn element_count(&self) -> usize {
+        ELEMENTS_MAX - self.elements_left
+    }
+
     /// Returns the bytes that have not been read.
     #[inline]
     pub fn into_rest(self) -> Bytes {

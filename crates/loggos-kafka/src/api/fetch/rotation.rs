@@ -3,10 +3,14 @@
 //! A node reads whole batches from its disk, so a few large reads cost much less than many small
 //! ones. The partitions that do not fit into one response come first in the next.
 
+use std::time::Duration;
+
 use futures_util::future::join_all;
 use loggos_client::LogId;
 use loggos_protocol::OVERSIZE_RECORD_BYTES_MAX;
+use tokio::time::sleep;
 
+use super::contended;
 use super::partition::Partition;
 use super::pauses::Pauses;
 use super::read_ahead::ReadAhead;
@@ -26,6 +30,8 @@ const READ_BYTES_MIN: usize = 64 * 1024;
 /// An assignment of up to this many partitions never counts as growing, because clients start
 /// fetching all of them at once.
 const SMALL_ASSIGNMENT: usize = 32;
+/// How long a fetch waits for the memory of its records before it may give way to other requests.
+const MEMORY_WAIT_MIN: Duration = Duration::from_secs(5);
 
 /// The state that a connection keeps from one fetch to the next.
 #[derive(Default)]
@@ -62,15 +68,17 @@ impl Rotation {
     }
 
     /// Reads partitions in rotation until the response is more than half full or no more can be
-    /// read. Returns the size of the records and their memory reservation.
+    /// read. Returns the size of the records and their memory reservation. `held` is the memory of
+    /// the partitions.
     pub(super) async fn read(
         &mut self,
         caller: &Caller,
         partitions: &mut [Partition],
         bytes_max: usize,
+        held: Option<&Reservation>,
     ) -> (usize, Reservation) {
         loop {
-            let (bytes, memory) = self.try_read(caller, partitions, bytes_max).await;
+            let (bytes, memory) = self.try_read(caller, partitions, bytes_max, held).await;
             if let Some(memory) = memory {
                 return (bytes, memory);
             }
@@ -85,6 +93,7 @@ impl Rotation {
         caller: &Caller,
         partitions: &mut [Partition],
         bytes_max: usize,
+        held: Option<&Reservation>,
     ) -> (usize, Option<Reservation>) {
         let (mut ready, mut ahead) = (self.ready(partitions), std::mem::take(&mut self.ahead));
         let wanted = ready.iter().map(|of| of.bytes_max.max(of.expected_bytes()));
@@ -96,7 +105,16 @@ impl Rotation {
             (&caller.account.budgets, self.oversize_bytes > OVERSIZE_RECORD_BYTES_MAX);
         let budget = if is_huge { &budgets.huge_fetches } else { &budgets.fetches };
         let reserved = limit.max(OVERSIZE_RECORD_BYTES_MAX).max(self.oversize_bytes);
-        let mut memory = budget.reserve(reserved).await;
+        // Requests that wait for `held` may in turn be holding the memory that this one needs.
+        let is_in_the_way = async {
+            sleep(MEMORY_WAIT_MIN).await;
+            contended(held).await;
+        };
+        let mut memory = tokio::select! {
+            biased;
+            memory = budget.reserve(reserved) => memory,
+            () = is_in_the_way => return (0, Some(Reservation::default())),
+        };
         let (mut rest, mut bytes) = (&mut ready[..], 0);
         while !rest.is_empty() && bytes <= bytes_max / 2 && bytes < limit {
             let wave_bytes_max = WAVE_BYTES_MAX.min(reserved + budget.spare_bytes());
