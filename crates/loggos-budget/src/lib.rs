@@ -128,9 +128,10 @@ impl Budget {
     }
 
     /// Whether one more message of this size fits. The protocols permit messages that exceed a
-    /// small budget, so those are admitted while it is mostly unused.
+    /// small budget, so those are admitted while little but [`Lasting`] memory is used.
     pub fn has_room(&self, bytes: usize) -> bool {
-        self.used_bytes() + bytes.min(self.tight_bytes()) <= self.limit_for(bytes)
+        let lasting = self.lasting.load(Relaxed).min(self.bytes_max / 4);
+        self.used_bytes() + bytes.min(self.tight_bytes() - lasting) <= self.limit_for(bytes)
     }
 
     /// Like [`Budget::has_room`], for a message that has been refused before.
@@ -370,6 +371,7 @@ mod tests {
         let (idle, other) = (budget.account(), budget.account());
         let kept = (idle.try_keep(25 * MIB).unwrap(), other.try_keep(ALLOWANCE_BYTES).unwrap());
         assert!(idle.try_keep(1).is_none() && other.try_keep(1).is_none());
+        assert!(budget.has_room(100 * MIB), "idle clients would keep it out for ever");
         let held = other.charge(70 * MIB);
         assert!((0..3).all(|_| budget.stalled([((), &idle)].into_iter()).is_empty()));
         drop((kept, held));

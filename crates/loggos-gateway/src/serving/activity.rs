@@ -134,6 +134,8 @@ impl HttpBody for WatchedBody {
         }
         let (length, period) = (self.rest.len().min(CHUNK_BYTES), self.request.period());
         self.waiting = Some(period.clone());
+        // The data is freed only with its last chunk.
+        self.unpolled.account().note_progress(length);
         let piece = keep_with((self.request.clone(), period), self.rest.split_to(length));
         Poll::Ready(Some(Ok(Frame::data(piece))))
     }
@@ -180,6 +182,18 @@ mod tests {
         assert!(stalls().await && permits.available_permits() == 0, "its last piece is not taken");
         drop(piece);
         assert!(activity.idle_since().is_some() && permits.available_permits() == 1);
+    }
+
+    #[tokio::test]
+    async fn a_steady_download_is_not_silent() {
+        let budget = Budget::of_process(0);
+        let (account, data) = (budget.account(), vec![0; budget.bytes_max() / 8 * 5]);
+        let activity = Activity::new(account.clone());
+        let mut body = activity.begin_request().respond(Response::new(data.into())).into_body();
+        for _ in 0..20 {
+            poll_fn(|context| Pin::new(&mut body).poll_frame(context)).await.unwrap().unwrap();
+            assert!(budget.stalled([((), &account)].into_iter()).is_empty());
+        }
     }
 
     #[tokio::test(start_paused = true)]
