@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
+use loggos_budget::{Account, Charge};
 use loggos_client::kv::{
     Event, Header, KeyRange, KeySpace, KvError, Rejection, Replied, Revision, Watch,
 };
@@ -41,12 +42,14 @@ pub(super) enum Delivery {
     Detached(Revision),
 }
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 struct Inbox {
     /// The attached watches, each with its first revision.
     watches: HashMap<WatchId, (KeyRange, Revision)>,
     deliveries: Vec<(WatchId, Delivery)>,
     bytes: usize,
+    /// The stream's part of the events in `deliveries`, which other streams may share.
+    memory: Charge,
     wake: Arc<Notify>,
 }
 
@@ -66,6 +69,10 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
+fn inbox_of(inboxes: &mut HashMap<StreamId, Inbox>, stream: StreamId) -> &mut Inbox {
+    inboxes.get_mut(&stream).expect("it lasts as long as its subscription")
+}
+
 impl Feed {
     fn publish(&mut self, Replied { header, value: events }: Replied<Vec<Event>>) {
         type Matches = (usize, BTreeMap<WatchId, Vec<Arc<Event>>>);
@@ -81,7 +88,7 @@ impl Feed {
                     continue;
                 }
                 let (bytes, matches) = by_stream.entry(stream).or_default();
-                if inbox.bytes + *bytes > WATCH_INBOX_BYTES_MAX {
+                if inbox.bytes + *bytes > WATCH_INBOX_BYTES_MAX || !inbox.memory.may_grow(size) {
                     matches.remove(&id);
                     overflowing.push((stream, id));
                     continue;
@@ -94,7 +101,10 @@ impl Feed {
             overflowing.drain(..).for_each(|(stream, id)| self.detach(stream, id));
         }
         for (stream, (bytes, matches)) in by_stream {
-            let inbox = self.inboxes.get_mut(&stream).expect("it has a watch");
+            let inbox = inbox_of(&mut self.inboxes, stream);
+            let part = |event: &Arc<Event>| content_bytes(event) / Arc::strong_count(event);
+            let added: usize = matches.values().flatten().map(part).sum();
+            inbox.memory.resize(inbox.memory.bytes() + added);
             let delivery = |(id, events)| (id, Delivery::Events(header, events));
             inbox.deliveries.extend(matches.into_iter().map(delivery));
             inbox.bytes += bytes;
@@ -112,7 +122,7 @@ impl Feed {
     }
 
     fn detach(&mut self, stream: StreamId, id: WatchId) {
-        let inbox = self.inboxes.get_mut(&stream).expect("it has a watch");
+        let inbox = inbox_of(&mut self.inboxes, stream);
         let (keys, from) = inbox.watches.remove(&id).expect("it is attached");
         self.index.remove(&keys, (stream, id));
         inbox.deliveries.push((id, Delivery::Detached(from.max(self.through.revision.next()))));
@@ -165,6 +175,7 @@ impl Feeds {
         token: Option<&str>,
         space: &KeySpace,
         now: Header,
+        account: &Account,
     ) -> Subscription {
         let mut feeds = lock(&self.0);
         let key = (token.map(str::to_owned), space.name().to_owned());
@@ -176,7 +187,7 @@ impl Feeds {
             tokio::spawn(run(feed.clone(), space.clone(), now.revision.next()));
             feed
         });
-        Subscription::new(&feed)
+        Subscription::new(&feed, account)
     }
 }
 
@@ -188,11 +199,14 @@ pub(super) struct Subscription {
 }
 
 impl Subscription {
-    fn new(feed: &Arc<Mutex<Feed>>) -> Subscription {
+    fn new(feed: &Arc<Mutex<Feed>>, account: &Account) -> Subscription {
         let mut locked = lock(feed);
         locked.last_stream += 1;
         let stream = locked.last_stream;
-        let wake = locked.inboxes.entry(stream).or_default().wake.clone();
+        let (watches, deliveries, wake): (_, _, Arc<Notify>) = Default::default();
+        let memory = account.charge(0);
+        let inbox = Inbox { watches, deliveries, bytes: 0, memory, wake: wake.clone() };
+        locked.inboxes.insert(stream, inbox);
         Subscription { feed: feed.clone(), stream, wake }
     }
 
@@ -203,14 +217,14 @@ impl Subscription {
             return false;
         }
         feed.index.insert(keys, (self.stream, id));
-        feed.inboxes.entry(self.stream).or_default().watches.insert(id, (keys.clone(), from));
+        inbox_of(&mut feed.inboxes, self.stream).watches.insert(id, (keys.clone(), from));
         true
     }
 
     /// Forgets a watch and its deliveries, so that its id can be used again.
     pub(super) fn cancel(&self, id: WatchId) {
         let Feed { index, inboxes, .. } = &mut *lock(&self.feed);
-        let inbox = inboxes.entry(self.stream).or_default();
+        let inbox = inbox_of(inboxes, self.stream);
         inbox.deliveries.retain(|(other, _)| *other != id);
         if let Some((keys, _)) = inbox.watches.remove(&id) {
             index.remove(&keys, (self.stream, id));
@@ -219,17 +233,21 @@ impl Subscription {
 
     /// Empties the inbox. With these deliveries, every attached watch has reached the returned
     /// header. If `awaits_progress` is set, [`Subscription::changed`] ends with the next page.
+    /// `memory` takes over their charge.
     pub(super) fn take(
         &self,
         awaits_progress: bool,
+        memory: &mut Charge,
     ) -> Result<Replied<Vec<(WatchId, Delivery)>>, KvError> {
         let mut feed = lock(&self.feed);
         feed.failure.clone().map_or(Ok(()), Err)?;
         if awaits_progress {
             feed.awaiting_progress.insert(self.stream, self.wake.clone());
         }
-        let inbox = feed.inboxes.entry(self.stream).or_default();
+        let inbox = inbox_of(&mut feed.inboxes, self.stream);
         inbox.bytes = 0;
+        memory.resize(inbox.memory.bytes());
+        inbox.memory.resize(0);
         Ok(Replied { value: std::mem::take(&mut inbox.deliveries), header: feed.through })
     }
 
@@ -243,7 +261,8 @@ impl Drop for Subscription {
     fn drop(&mut self) {
         let mut feed = lock(&self.feed);
         feed.awaiting_progress.remove(&self.stream);
-        for (id, (keys, _)) in feed.inboxes.remove(&self.stream).unwrap_or_default().watches {
+        let inbox = feed.inboxes.remove(&self.stream);
+        for (id, (keys, _)) in inbox.into_iter().flat_map(|of| of.watches) {
             feed.index.remove(&keys, (self.stream, id));
         }
     }
@@ -251,14 +270,16 @@ impl Drop for Subscription {
 
 #[cfg(test)]
 mod tests {
+    use loggos_budget::Budget;
     use loggos_client::kv::KeyValue;
 
     use super::*;
 
     #[test]
     fn a_full_inbox_detaches_its_watch_between_two_revisions() {
-        let feed = Arc::default();
-        let (slow, fast) = (Subscription::new(&feed), Subscription::new(&feed));
+        let (feed, budget) = (Arc::default(), Budget::default());
+        let [slow, fast] = [(); 2].map(|()| Subscription::new(&feed, &budget.account()));
+        let take = |of: &Subscription| of.take(false, &mut budget.account().charge(0)).unwrap();
         let keys = KeyRange::prefix("k");
         assert!(slow.attach(0, &keys, Revision(1)) && fast.attach(0, &keys, Revision(1)));
         let value = bytes::Bytes::from(vec![0; WATCH_INBOX_BYTES_MAX / 3]);
@@ -270,11 +291,12 @@ mod tests {
             };
             let header = Header { revision, ..Header::default() };
             lock(&feed).publish(Replied { header, value: ["k1", "k2", "x"].map(event).into() });
-            let taken = fast.take(false).unwrap().value;
+            let taken = take(&fast).value;
             assert!(matches!(&taken[..], [(0, Delivery::Events(_, all))] if all.len() == 2));
         }
+        assert!((value.len()..2 * value.len()).contains(&budget.used_bytes()), "half of two");
         assert!(matches!(
-            &slow.take(false).unwrap().value[..],
+            &take(&slow).value[..],
             [(0, Delivery::Events(_, all)), (0, Delivery::Detached(Revision(2)))] if all.len() == 2
         ));
         assert!(!slow.attach(0, &keys, Revision(3)) && slow.attach(0, &keys, Revision(4)));

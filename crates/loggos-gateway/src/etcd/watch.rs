@@ -58,6 +58,7 @@ struct Watches {
     feed: Subscription,
     /// Taken from the feed, and turned into responses one at a time.
     deliveries: std::vec::IntoIter<(WatchId, Delivery)>,
+    delivered: Charge,
     /// Every attached watch has reached this revision, once `deliveries` is empty.
     through: kv::Header,
     behind: CatchUp,
@@ -83,9 +84,11 @@ impl Watches {
         let token = at.caller.token().map(|token| &*token.name);
         let mut progress_ticks = interval_at(Instant::now() + PROGRESS_INTERVAL, PROGRESS_INTERVAL);
         progress_ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let account = at.caller.memory.account();
         Ok(Watches {
-            feed: at.port.feeds.subscribe(token, &at.space, through),
-            unread: at.caller.memory.account().charge(0),
+            feed: at.port.feeds.subscribe(token, &at.space, through, account),
+            delivered: account.charge(0),
+            unread: account.charge(0),
             at,
             requests: Some(requests.ready_chunks(REQUESTS_PER_QUERY_MAX).boxed()),
             watchers: HashMap::new(),
@@ -114,6 +117,9 @@ impl Watches {
             {
                 self.on_delivery(id, delivery);
             }
+            if self.deliveries.as_slice().is_empty() {
+                self.delivered.resize(0);
+            }
             if self.queued.is_empty() {
                 self.report_progress();
             }
@@ -123,7 +129,8 @@ impl Watches {
                 return Ok(next);
             }
             self.wait().await?;
-            let Replied { header, value } = self.feed.take(self.progress_wanted.0 > 0)?;
+            let Replied { header, value } =
+                self.feed.take(self.progress_wanted.0 > 0, &mut self.delivered)?;
             (self.through, self.deliveries) = (header, value.into_iter());
         }
     }
