@@ -134,11 +134,17 @@ fn remove_abandoned(map: &mut ClusterMap, facts: &Facts) {
         {
             let reason = MoveReason::Repair;
             let is_needed = placement.nodes.contains(&from) && full.len() + stuck.len() > 0;
-            let target =
-                is_needed.then(|| Layout::new(map, facts).best_target(group, None, reason));
-            let to = target.and_then(Result::ok).map(|node| map.nodes[node].id);
-            map.groups[group].pending =
-                Some(Move { id: *id, from: Some(from), to, reason, is_cancelled: false });
+            let mut plan =
+                Move { id: *id, from: Some(from), to: None, reason, is_cancelled: false };
+            if is_needed {
+                // `need_of` names the obstacle.
+                let target = Layout::new(map, facts).best_target(group, None, reason);
+                let (Ok(to), false) = (target, map.settings.is_paused) else { continue };
+                plan.to = Some(map.nodes[to].id);
+            }
+            if copy_limits::may_start(map, facts, group, &plan) {
+                map.groups[group].pending = Some(plan);
+            }
         }
     }
 }
@@ -151,8 +157,15 @@ fn need_of(layout: &Layout<'_>, group: usize) -> Result<Option<Proposal>, String
         (Some(_), _) if layout.map.settings.is_paused => {
             Err("moves are paused: run `loggos cluster set --moves on`".to_owned())
         }
-        _ => Ok(need),
+        (Some(_), _) => Ok(need),
+        (None, _) => stuck_without_target(layout, group).map_or(Ok(None), Err),
     }
+}
+
+fn stuck_without_target(layout: &Layout<'_>, group: usize) -> Option<String> {
+    let node = layout.voters[group].iter().copied().find(|node| layout.is_stuck(group, *node))?;
+    let why = layout.best_target(group, Some(node), MoveReason::Repair).err()?;
+    Some(format!("node {} has a hung or full disk, and {why}", layout.map.nodes[node].id))
 }
 
 fn required_move(layout: &Layout<'_>, group: usize) -> Result<Option<Proposal>, String> {

@@ -308,12 +308,12 @@ impl QuorumRoom {
 /// request can exceed the limit by one entry, and the end of a segment can waste another.
 ///
 /// Each such failure uses up some of the reserve until space is freed, so only a part of the
-/// reported `reserve` is put at stake.
+/// reported `reserve` is put at stake. A spent reserve must not stop the batching of requests.
 fn inflight_bytes_max(options: &LogOptions, reserve: Option<NonZeroU64>) -> u64 {
     let margin = 2 * options.entry_bytes_max as u64;
     let assumed =
         (options.segment_bytes / 2).saturating_sub(margin).max(options.segment_bytes / 16);
-    reserve.map_or(assumed, |reserve| assumed.min(reserve.get() / 8))
+    reserve.map_or(assumed, |of| (of.get() / 8).clamp(options.segment_bytes / 1024, assumed))
 }
 
 #[cold]

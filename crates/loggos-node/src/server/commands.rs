@@ -169,8 +169,8 @@ pub(super) fn change_response(
         ChangeStep::AwaitDisk(node) => (
             false,
             format!(
-                "node {node} cannot catch up, because its disk is full or hangs: mend that, or run \
-                 `loggos member remove {node}` and add another node"
+                "node {node} cannot catch up, because its disk is full or hangs: mend that, or use \
+                 another node instead, and then run `loggos member remove {node}`"
             ),
         ),
         ChangeStep::AwaitVoter(node) => (

@@ -290,6 +290,28 @@ fn disk_without_room_for_a_segment_is_relieved() {
 }
 
 #[test]
+fn abandoned_voter_beside_a_full_one_waits_for_a_host_and_for_the_operator() {
+    for (hosts, is_paused, obstacle) in [("---", false, "add a host"), ("----", true, "paused")] {
+        let mut world = World::new(hosts, 1);
+        world.map.nodes.remove(2);
+        world.map.settings.is_paused = is_paused;
+        world.facts.groups[0].as_mut().unwrap().full = vec![NodeId(2)];
+        plan(&mut world.map, &world.facts);
+        assert_eq!(world.map.groups[0].pending, None);
+        assert!(world.map.groups[0].obstacle.as_ref().unwrap().contains(obstacle));
+    }
+}
+
+#[test]
+fn stuck_voter_without_a_spare_host_is_an_obstacle() {
+    let mut world = World::new("---", 1);
+    world.facts.groups[0].as_mut().unwrap().stuck = vec![NodeId(2)];
+    plan(&mut world.map, &world.facts);
+    let obstacle = world.map.groups[0].obstacle.as_ref().unwrap();
+    assert!(obstacle.contains("node 2") && obstacle.contains("add a host"), "{obstacle}");
+}
+
+#[test]
 fn full_disk_is_relieved_and_not_filled_again() {
     let mut world = World::settled("----", 32);
     world.set_free(1, 0);
