@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
-use loggos_budget::{Account, Charge};
+use loggos_budget::{ALLOWANCE_BYTES, Account, Charge};
 use loggos_client::kv::{
     Event, Header, KeyRange, KeySpace, KvError, Rejection, Replied, Revision, Watch,
 };
@@ -53,6 +53,17 @@ struct Inbox {
     wake: Arc<Notify>,
 }
 
+impl Inbox {
+    /// Whether an event of this `size` fits. The same page has `added` bytes for this inbox, and
+    /// `page_bytes` for all. The history has the event too, so inboxes stop growing well before any
+    /// client is slowed or refused.
+    fn takes(&self, added: usize, size: usize, page_bytes: usize) -> bool {
+        let (held, budget) = (self.bytes + added, self.memory.account().budget());
+        let is_spare = page_bytes + size + budget.bytes_max() / 8 <= budget.spare_bytes();
+        held + size <= ALLOWANCE_BYTES || (held <= WATCH_INBOX_BYTES_MAX && is_spare)
+    }
+}
+
 #[derive(Debug, Default)]
 struct Feed {
     /// All events up to this revision were handed out.
@@ -77,7 +88,7 @@ impl Feed {
     fn publish(&mut self, Replied { header, value: events }: Replied<Vec<Event>>) {
         type Matches = (usize, BTreeMap<WatchId, Vec<Arc<Event>>>);
         let mut by_stream: HashMap<StreamId, Matches> = HashMap::new();
-        let mut overflowing = Vec::new();
+        let (mut overflowing, mut page_bytes) = (Vec::new(), 0);
         for event in events.into_iter().map(Arc::new) {
             let size = content_bytes(&event);
             let mut charged = None;
@@ -88,7 +99,7 @@ impl Feed {
                     continue;
                 }
                 let (bytes, matches) = by_stream.entry(stream).or_default();
-                if inbox.bytes + *bytes > WATCH_INBOX_BYTES_MAX || !inbox.memory.may_grow(size) {
+                if !inbox.takes(*bytes, size, page_bytes) {
                     matches.remove(&id);
                     overflowing.push((stream, id));
                     continue;
@@ -98,6 +109,7 @@ impl Feed {
                 *bytes += if is_shared { size_of::<Delivery>() } else { size };
                 matches.entry(id).or_default().push(event.clone());
             }
+            page_bytes += charged.map_or(0, |_| size);
             overflowing.drain(..).for_each(|(stream, id)| self.detach(stream, id));
         }
         for (stream, (bytes, matches)) in by_stream {
@@ -274,6 +286,21 @@ mod tests {
     use loggos_client::kv::KeyValue;
 
     use super::*;
+
+    #[test]
+    fn paused_streams_leave_the_budget_to_others() {
+        let (feed, budget) = (Arc::default(), Budget::of_process(0));
+        let _paused = Vec::from_iter((1..=40).map(Revision).map(|revision| {
+            let (stream, key) = (Subscription::new(&feed, &budget.account()), revision.to_string());
+            assert!(stream.attach(0, &KeyRange::key(key.clone()), revision));
+            let (key, value) = (key.into(), vec![0; 1 << 20].into());
+            let kv = KeyValue { key, value, mod_revision: revision, ..KeyValue::default() };
+            let header = Header { revision, ..Header::default() };
+            lock(&feed).publish(Replied { header, value: vec![Event { kv, previous: None }] });
+            stream
+        }));
+        assert!(budget.used_bytes() > 1 << 20 && !budget.is_half_used());
+    }
 
     #[test]
     fn a_full_inbox_detaches_its_watch_between_two_revisions() {
