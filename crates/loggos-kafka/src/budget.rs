@@ -28,6 +28,8 @@ const BYPASS_BYTES: usize = 8 << 20;
 const PARTITION_BYTES: usize = 400;
 /// A request with up to this many partitions needs no reservation for them.
 const FEW_PARTITIONS: usize = 64;
+/// A request with about 10,000 partitions takes this much when it is decoded.
+const QUEUED_BYTES_SMALL: usize = 1 << 20;
 /// How often a reservation checks whether the other ports have freed memory.
 const PROCESS_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
@@ -173,10 +175,11 @@ impl Budget {
         self.process.try_charge(bytes)
     }
 
-    /// Like [`Budget::try_charge`], for memory that no stall can free. It never takes the last
-    /// quarter of the process's budget, which is for new requests.
+    /// Like [`Budget::try_charge`], for memory that no stall can free. A large amount never takes
+    /// the last quarter of the process's budget, which is for new requests.
     pub(crate) fn try_charge_queued(&self, bytes: usize) -> Option<Charge> {
-        self.process.budget().has_room_for_retry(bytes).then(|| self.process.charge(bytes))
+        let fits = bytes <= QUEUED_BYTES_SMALL || !self.process.budget().is_tight();
+        fits.then(|| self.try_charge(bytes)).flatten()
     }
 
     /// Makes `held` count as at least `bytes` in the process's budget.
