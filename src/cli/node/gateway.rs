@@ -18,7 +18,7 @@ use signal_hook::iterator::Signals;
 use tracing::info;
 
 use super::kafka::KafkaPort;
-use super::listen::ListenAddress;
+use super::listen::{ListenAddress, resolve};
 use super::security::{NodeSecurity, check_exposure, check_private, path_of};
 use crate::cli::args::{GatewayArgs, InsecureArgs, KafkaPortArgs};
 use crate::cli::client::targets::look_up;
@@ -162,7 +162,7 @@ pub(crate) fn listen(gateways: &GatewayAddresses) -> Result<Vec<(Api, TcpListene
     let mut listeners = Vec::new();
     for (api, at) in &gateways.0 {
         let flag = if *api == Api::Etcd { "--etcd" } else { "--http" };
-        let bound = TcpListener::bind(&at.resolve_all().map_err(CliError::usage)?[..]);
+        let bound = TcpListener::bind(&resolve(at)?[..]);
         let cannot = |error| format!("cannot serve HTTP on {at}: {error}; choose another {flag}");
         listeners.push((*api, bound.map_err(cannot).map_err(CliError::usage)?));
     }

@@ -111,7 +111,7 @@ fn listen(
     let cannot = |error| {
         CliError::usage(format!("cannot serve Kafka on {at}: {error}; choose another --kafka"))
     };
-    let addresses = at.resolve_all().map_err(CliError::usage)?;
+    let addresses = super::listen::resolve(at)?;
     let listener = TcpListener::bind(&addresses[..]).map_err(cannot)?;
     // After a failover, all clients connect at once. The kernel caps the backlog.
     rustix::net::listen(&listener, i32::MAX).map_err(|error| cannot(error.into()))?;

@@ -1,8 +1,8 @@
 //! Chooses the address that `serve` listens on: `--listen`, or the node's member address.
 //!
 //! The member address may be a host name whose lookup fails, hangs or is wrong for a while, and
-//! that must not block startup. If the name resolves to an address of this host, the node listens
-//! there. Otherwise it listens on the same port on all interfaces, and logs that it does.
+//! that must not block startup. If the name resolves to a network address of this host, the node
+//! listens there. Otherwise it listens on the same port on all interfaces, and logs that it does.
 
 use std::fmt;
 use std::io::ErrorKind;
@@ -41,7 +41,7 @@ impl ListenAddress {
     /// Listens at exactly this `HOST:PORT`.
     pub(crate) fn fixed(text: &str) -> Result<ListenAddress, CliError> {
         let told: HostPort = text.parse().map_err(CliError::usage)?;
-        let addresses = told.resolve_all().map_err(CliError::usage)?;
+        let addresses = resolve(&told)?;
         Ok(ListenAddress::Fixed(told, addresses))
     }
 
@@ -60,8 +60,7 @@ impl ListenAddress {
     /// Like [`ListenAddress::of`], for a node that the others reach at `own`.
     pub(crate) fn of_address(options: &ServeOptions, own: &str) -> Result<ListenAddress, CliError> {
         if let Some(told) = &options.listen {
-            let addresses = told.resolve_all().map_err(CliError::usage)?;
-            return Ok(ListenAddress::Fixed(told.clone(), addresses));
+            return Ok(ListenAddress::Fixed(told.clone(), resolve(told)?));
         }
         let address: HostPort = own.parse().map_err(CliError::usage)?;
         Ok(match address.literal() {
@@ -103,8 +102,8 @@ impl ListenAddress {
     pub(crate) fn start(&self, bind: &mut Bind<'_>) -> Result<SocketAddr, CliError> {
         match self {
             ListenAddress::Fixed(_, addresses) => first_free(bind, addresses),
-            ListenAddress::Named(name) => match look_up(name) {
-                Ok(addresses) if addresses.iter().all(|at| at.ip() == DEBIAN_OWN_ADDRESS) => {
+            ListenAddress::Named(name) => match look_up(name).map(reachable) {
+                Ok(addresses) if is_own_loopback_name(name, &addresses) => {
                     everywhere(bind, name, "resolves only to loopback on this host")
                 }
                 Ok(addresses) => match first_bindable(bind, &addresses) {
@@ -119,6 +118,38 @@ impl ListenAddress {
 
 /// The address that Debian's and Ubuntu's `/etc/hosts` give to the host's own name.
 const DEBIAN_OWN_ADDRESS: Ipv4Addr = Ipv4Addr::new(127, 0, 1, 1);
+
+/// Whether `/etc/hosts` maps the host's name to loopback, as Debian, cloud-init and Vagrant do.
+/// Other hosts then know it by another address. Any other name for loopback is meant to be local.
+fn is_own_loopback_name(name: &HostPort, addresses: &[SocketAddr]) -> bool {
+    let label = |name: &str| name.split('.').next().map(str::to_ascii_lowercase);
+    let own = label(&rustix::system::uname().nodename().to_string_lossy());
+    let is_own = name.host() != "localhost" && label(name.host()) == own;
+    addresses.iter().all(|at| is_loopback(at) && (is_own || at.ip() == DEBIAN_OWN_ADDRESS))
+}
+
+/// Leaves out the loopback addresses, if there are others.
+fn reachable(mut addresses: Vec<SocketAddr>) -> Vec<SocketAddr> {
+    if !addresses.iter().all(is_loopback) {
+        addresses.retain(|at| !is_loopback(at));
+    }
+    addresses
+}
+
+/// The addresses to try for a flag such as `--listen`.
+///
+/// # Errors
+/// When the name does not resolve.
+pub(super) fn resolve(told: &HostPort) -> Result<Vec<SocketAddr>, CliError> {
+    let addresses = reachable(told.resolve_all().map_err(CliError::usage)?);
+    if told.literal().is_none() && is_own_loopback_name(told, &addresses) {
+        warn!(
+            "{told} resolves only to loopback on this host, so no other host can connect: give \
+             an IP address, or 0.0.0.0 for all"
+        );
+    }
+    Ok(addresses)
+}
 
 impl fmt::Display for ListenAddress {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
