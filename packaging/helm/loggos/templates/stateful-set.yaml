@@ -19,7 +19,10 @@ spec:
     matchLabels: {{ include "loggos.labels" . }}
   template:
     metadata:
-      labels: {{ merge (include "loggos.labels" . | fromYaml) (.Values.podLabels | default dict) | toJson }}
+      labels:
+        {{- range $name, $value := merge (include "loggos.labels" . | fromYaml) (.Values.podLabels | default dict) }}
+        {{ quote $name }}: {{ quote $value }}
+        {{- end }}
     spec:
       # Service links would add variables that begin with LOGGOS_.
       enableServiceLinks: false
