@@ -44,6 +44,9 @@ pub struct Move {
     pub to: u64,
     #[serde(skip)]
     topic_id: u128,
+    /// Lets a consumer notice a later restore even before it has read a record.
+    #[serde(skip)]
+    leader_epoch: i32,
 }
 
 /// Changes topics and committed offsets with an administrator's permissions.
@@ -180,6 +183,7 @@ impl Operator {
                     from,
                     to,
                     topic_id: topic.id,
+                    leader_epoch: topic.base_epoch.unwrap_or(-1),
                 });
             }
         }
@@ -210,8 +214,8 @@ impl Operator {
         for planned in moves {
             let topic = offsets.entry(planned.topic.clone()).or_default();
             topic.topic_id = planned.topic_id;
-            let offset =
-                Offset { offset: planned.to as i64, leader_epoch: -1, ..Offset::default() };
+            let Move { to, leader_epoch, .. } = *planned;
+            let offset = Offset { offset: to as i64, leader_epoch, ..Offset::default() };
             topic.partitions.insert(planned.partition, offset);
         }
         self.audit("seek-group", group).await?;

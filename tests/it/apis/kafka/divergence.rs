@@ -195,14 +195,19 @@ fn a_recovery_ends_the_epoch_and_moves_offsets_back() {
 
 #[test]
 fn a_topic_that_is_created_again_has_none_of_the_earlier_records() {
-    let (_cluster, brokers) = start(1, &[]);
+    let (cluster, brokers) = start(1, &[]);
     let mut kafka = Kafka::connect(&brokers[0]);
-    let [first, second] = [(); 2].map(|()| {
+    let seen = [(); 2].map(|()| {
         _ = kafka.delete_topics(&["t"]);
         kafka.create_topic("t", 1);
         assert_eq!(produce_at_leader(&brokers, &records(5)), Ok(0));
-        Seen::at(&brokers[0]).record_epoch
+        Seen::at(&brokers[0])
     });
+    seen[0].assert_diverged(&brokers[0], 0, 5);
+    let [first, second] = seen.map(|it| it.record_epoch);
+    assert_eq!(fetch(&brokers[0], 0, second), Ok(second), "some clients send the record's epoch");
+    cluster.command("kafka seek moved --topic t --to 2").unwrap();
+    assert_eq!(Consumer::at_coordinator(&brokers, "moved").0.fetch_epoch(), second);
     let of_apache_kafka = 3;
     assert_eq!([first, second, of_apache_kafka].map(|it| end_of(&brokers[0], it)), [0, 5, 5]);
     let (mut consumer, _) = Consumer::at_coordinator(&brokers, "g");

@@ -32,6 +32,15 @@ impl Topic {
         last.map_or(0, |last| last.epoch.saturating_mul(2))
     }
 
+    /// Whether an outdated leader epoch may be that of an earlier topic with this name. `of_group`
+    /// returns the current epoch of the partition's Paxos group.
+    pub fn may_follow(&self, leader_epoch: i32, of_group: impl FnOnce() -> Option<i32>) -> bool {
+        // Some clients send the epoch of their last record instead.
+        leader_epoch != self.record_epoch()
+            && (CLOCK_EPOCH_MIN..self.record_epoch().saturating_mul(2)).contains(&leader_epoch)
+            && of_group().is_some_and(|current| leader_epoch < self.leader_epoch(current))
+    }
+
     /// The offset from which a partition may differ from the one that was read in `epoch`, or
     /// `None` if it has only grown since.
     pub fn diverges_at(&self, index: i32, epoch: i32) -> Option<u64> {

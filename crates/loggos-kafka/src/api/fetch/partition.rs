@@ -53,9 +53,12 @@ impl Wanted {
         Ok(Wanted { index, bytes_max: input.i32()?.clamp(1, READ_BYTES_MAX), offset, leader_epoch })
     }
 
-    /// Whether the consumer has missed a restore or a recovery, so that it must check its offset.
-    pub(super) fn predates(&self, topic: &Topic) -> bool {
+    /// Whether the consumer may have missed a restore, a recovery or the topic's creation, so that
+    /// it must check its offset. A topic id proves that it has seen the creation.
+    pub(super) fn predates(&self, caller: &Caller, key: &TopicKey, topic: &Topic) -> bool {
+        let of_group = || Some(caller.app.brokers.claim_of(topic.log(self.index)?.group())?.epoch);
         (0..topic.leader_epoch_min()).contains(&self.leader_epoch)
+            || (matches!(key, TopicKey::Name(_)) && topic.may_follow(self.leader_epoch, of_group))
     }
 }
 
@@ -84,14 +87,12 @@ pub(super) struct Partition {
 
 impl Partition {
     pub(super) fn new(
-        wanted @ Wanted { index, bytes_max, offset, .. }: Wanted,
+        Wanted { index, bytes_max, offset, .. }: Wanted,
         source: Source,
         bounds: Bounds,
         accepts_zstd: bool,
         pauses: &Pauses,
     ) -> Partition {
-        let is_fenced = source.as_ref().is_ok_and(|(topic, _)| wanted.predates(topic));
-        let source = if is_fenced { Err(Code::FencedLeaderEpoch) } else { source };
         Partition {
             index,
             offset,

@@ -83,7 +83,7 @@ impl WantedTopic {
                 Some((&tails.topic, tails.get(wanted.index)?))
             });
             if let Some((topic, tail)) = cached
-                && !wanted.predates(topic)
+                && !wanted.predates(caller, &self.key, topic)
                 && let Some(first) = tail.first_if_at(wanted.offset)
             {
                 *progress = Progress::Idle { first };
@@ -101,6 +101,9 @@ impl WantedTopic {
                     .await
                 }
             };
+            let is_fenced =
+                source.as_ref().is_ok_and(|of| wanted.predates(caller, &self.key, &of.0));
+            let source = if is_fenced { Err(Code::FencedLeaderEpoch) } else { source };
             let is_current = matches!(progress, Progress::Idle { .. });
             let known = Bounds { tail: wanted.offset, is_current, ..Bounds::default() };
             active.push(Partition::new(*wanted, source, known, self.accepts_zstd, pauses));
