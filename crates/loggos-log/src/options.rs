@@ -188,8 +188,8 @@ pub struct LogOptions {
     /// No peer votes. The end of this log may then be the only copy of acknowledged records, and no
     /// leader could give this replica its vote back, so startup truncates no damage.
     pub has_only_learners: bool,
-    /// Whether a damaged entry of a chosen slot can be fetched again. That is uncertain after
-    /// `loggos recover`, so startup then truncates the log at such an entry.
+    /// Whether a damaged entry of a chosen slot can be fetched again. If not, as for the only
+    /// survivor of `loggos recover`, startup truncates the log at such an entry.
     pub peers_have_chosen_slots: bool,
     /// Where buffers come from.
     pub pool: BlockPool,

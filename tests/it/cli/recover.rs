@@ -9,7 +9,7 @@ use loggos_client::{ClientOptions, LOST_HEADER, LogId, Position, ReadLevel};
 use serde_json::Value;
 
 use crate::harness;
-use crate::harness::segments::{append, check_records, read_own};
+use crate::harness::segments::{append, check_records, flip_record, read_own};
 use crate::harness::{Cluster, free_address, run, wait_for};
 
 /// The report, or the message of a refusal.
@@ -53,6 +53,40 @@ fn two_survivors_of_five_keep_what_either_has() {
             (member_ids(&cluster, 0, group)? == [1, 2]).then_some(())
         });
     }
+}
+
+/// Recovers nodes 1 and 2 of three, after a bit has flipped in these of their six records.
+fn damaged_survivors(records: [u64; 2]) -> Cluster {
+    let mut cluster = Cluster::start(3);
+    append(&cluster, 0..6);
+    cluster.store_chosen_watermark();
+    (0..3).for_each(|index| cluster.kill_node(index));
+    (0..2).for_each(|index| flip_record(&cluster.nodes[index].data, records[index]));
+    let both = format!("--data {} --abandon-members 3", cluster.nodes[1].data.display());
+    recover(&cluster, 0, &both).expect("it fits");
+    (0..2).for_each(|index| cluster.start_node(index));
+    cluster
+}
+
+#[test]
+fn survivors_repair_each_other() {
+    let cluster = damaged_survivors([1, 3]);
+    append(&cluster, 6..7);
+    cluster.nodes.iter().take(2).for_each(|node| node.wait_for_log("learnt again"));
+    (0..2).for_each(|index| check_records(&cluster, index, 0..6));
+}
+
+#[test]
+fn damage_in_the_same_slot_waits_until_one_survivor_is_chosen() {
+    let mut cluster = damaged_survivors([2, 2]);
+    wait_for("status says why", || {
+        cluster.command("status").unwrap_or_else(|why| why).contains("votes-lost").then_some(())
+    });
+    (0..2).for_each(|index| cluster.kill_node(index));
+    recover(&cluster, 0, "--abandon-members 2,3").expect("it fits");
+    cluster.start_node(0);
+    append(&cluster, 2..3);
+    check_records(&cluster, 0, 0..3);
 }
 
 #[test]

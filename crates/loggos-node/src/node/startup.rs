@@ -37,8 +37,11 @@ pub(super) fn open_log<I: Storage>(
 ) -> Result<Opened, NodeFailure> {
     let mut applier = Applier::new(options);
     let mut restore = |slot: Slot, state: &[u8]| applier.restore(slot, state);
-    let has_abandoned = options.paxos.abandonment.concerns(&options.identity.member_ids());
-    let log_options = LogOptions { peers_have_chosen_slots: !has_abandoned, ..options.log.clone() };
+    let decision = &options.paxos.abandonment;
+    let is_only_survivor =
+        decision.concerns(&options.identity.member_ids()) && decision.survivors.len() == 1;
+    let log_options =
+        LogOptions { peers_have_chosen_slots: !is_only_survivor, ..options.log.clone() };
     let (mut log, mut recovered) =
         Log::open_from(io, &options.folder(), log_options, &mut restore)?;
     log.set_record_parser(loggos_state::visit_blocks);
@@ -69,7 +72,7 @@ pub(super) fn open_log<I: Storage>(
                 && !options.log.has_only_learners
                 && damage.slot == Some(applied.next().0) =>
         {
-            if has_abandoned {
+            if is_only_survivor {
                 recovered.truncation = Some(log.end_replay_at(io, &damage)?);
             } else {
                 warn!(%damage, "a chosen slot is damaged: no vote until a peer has sent it");
