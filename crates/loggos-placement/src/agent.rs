@@ -128,6 +128,7 @@ impl<M: Machine> Agent<M> {
             free_bytes: self.machine.free_bytes(),
             replica_count: board.replicas().len(),
             replicas: [self.unsettled(map), missed].concat(),
+            emptied: self.machine.with_storage(|storage| self.keeper.emptied(storage)),
         };
         let unpack = |reply| match reply {
             PlacementReply::Reported { leader, version } => Some((leader, version)),

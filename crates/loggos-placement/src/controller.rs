@@ -192,7 +192,21 @@ impl Controller {
             (replica.condition == ReplicaCondition::Serving)
                 .then_some((replica.incarnation, address))
         });
-        Order { plan, newcomer }
+        let empty =
+            plan.from.and_then(|node| self.empty_replica(node, group, &self.state_of(group)?));
+        Order { plan, newcomer, empty }
+    }
+
+    /// The id of the node's member, if its files are gone and the group can refill it. Otherwise
+    /// the member stays, in case its folder is only unmounted.
+    fn empty_replica(&self, node: NodeId, group: GroupId, state: &GroupState) -> Option<NodeId> {
+        let member = state.member_on(node).filter(|member| !member.answers)?;
+        self.reported(node, group, member.id)?;
+        let is_source = |voter: &ReplicaProgress| {
+            voter.votes && voter.answers && voter.holds_all && !voter.is_hung
+        };
+        let is_empty = self.reports.get(&node)?.emptied.contains(&group);
+        (is_empty && state.members.iter().any(is_source)).then_some(member.id)
     }
 
     fn update_nodes(&mut self, map: &mut ClusterMap, states: &[Option<GroupState>]) {
@@ -242,6 +256,9 @@ impl Controller {
         let is_stuck =
             |of: &&ReplicaProgress| self.timers.disk_silence(group, of.id) >= repair_after;
         let learners = || state.members.iter().filter(|of| !of.votes).map(|of| of.node);
+        let is_dispensable = |node: &NodeId| {
+            !mover::lacks_whole_quorum(state) || self.empty_replica(*node, group, state).is_some()
+        };
         GroupFacts {
             stuck: state.members.iter().filter(is_stuck).map(|member| member.node).collect(),
             full: state.members.iter().filter(|of| of.is_full).map(|member| member.node).collect(),
@@ -250,7 +267,7 @@ impl Controller {
             segment_bytes: state.segment_bytes,
             lost: lost.map(|member| member.node).collect(),
             is_whole: silent().next().is_none(),
-            learner: learners().next().filter(|_| !mover::lacks_whole_quorum(state)),
+            learner: learners().find(is_dispensable),
             occupied: learners().collect(),
         }
     }

@@ -140,7 +140,8 @@ fn replica_moves_away_and_back_with_tls_and_forgets_no_revocation() {
     let admin = Client::connect(cluster.addresses(), admin).unwrap();
     let denial = admin.block_on(async |admin| {
         let turned_on = loggos_placement::operator::turn_on(admin, Default::default()).await;
-        let step = admin.step_move(&MemberChange::Remove(NodeId(3)), Default::default()).await;
+        let step =
+            admin.step_move(&MemberChange::Remove(NodeId(3)), Default::default(), None).await;
         [turned_on.unwrap_err(), step.unwrap_err()]
     });
     assert!(denial.iter().all(|why| why.to_string().contains("root token")), "{denial:?}");

@@ -5,6 +5,7 @@
 //! Needs root and loop devices, for small file systems.
 
 mod compacted;
+mod repairs;
 mod transactions;
 mod unequal;
 

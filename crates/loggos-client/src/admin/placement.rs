@@ -169,8 +169,9 @@ impl Client {
         &self,
         change: &MemberChange,
         if_epoch: Epoch,
+        empty: Option<NodeId>,
     ) -> Result<(), ClientError> {
-        let asked = PlacementRequest::Step { change: change.encode(), if_epoch };
+        let asked = PlacementRequest::Step { change: change.encode(), if_epoch, empty };
         self.ask(&Operation::Placing(Box::new(asked))).await.map(drop)
     }
 

@@ -207,6 +207,16 @@ impl Keeper {
         missed.map(lost).collect()
     }
 
+    /// The groups whose replica is lost, and whose folder is empty now.
+    pub fn emptied(&self, storage: &mut dyn Storage) -> Vec<GroupId> {
+        let replicas = self.board.replicas().into_iter();
+        let lost = replicas.filter(|replica| replica.condition == ReplicaCondition::Lost);
+        let is_empty = |group: &GroupId| {
+            DataDir::files_of(storage, *group).is_ok_and(|files| files.is_empty())
+        };
+        lost.map(|replica| replica.group).filter(is_empty).collect()
+    }
+
     fn record_new(
         &mut self,
         storage: &mut dyn Storage,

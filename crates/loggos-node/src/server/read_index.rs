@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use loggos_base::{AccessRequest, Epoch, LogId, MemberChange};
+use loggos_base::{AccessRequest, Epoch, LogId, MemberChange, NodeId};
 use loggos_io::ConnId;
 use loggos_protocol::compaction::CompactionRequest;
 use loggos_protocol::kv::QueryRequest;
@@ -54,7 +54,13 @@ pub(super) enum AwaitingReadIndex {
     /// A query of a key space.
     Keys { conn: ConnId, request: RequestId, query: Box<QueryRequest> },
     /// A membership change, which must be based on the newest configuration.
-    Change { conn: ConnId, request: RequestId, change: MemberChange, if_epoch: Option<Epoch> },
+    Change {
+        conn: ConnId,
+        request: RequestId,
+        change: MemberChange,
+        if_epoch: Option<Epoch>,
+        empty: Option<NodeId>,
+    },
     /// A trim or history compaction whose permission check must be repeated on the newest state.
     Held { conn: ConnId, request: RequestId, held: HeldRequest },
     /// A refusal that was based on this version of the tokens, and stands if that is the newest.

@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use loggos_client::{Client, ClientError, ErrorCode, Member, MemberChange};
+use loggos_client::{Client, ClientError, ErrorCode, Member, MemberChange, NodeId};
 use loggos_protocol::Incarnation;
 use loggos_protocol::placement::{GroupState, Move, ReplicaProgress};
 use tokio::sync::watch;
@@ -25,6 +25,8 @@ pub(super) struct Order {
     pub plan: Move,
     /// The incarnation and address of the new replica, once its node has reported it.
     pub newcomer: Option<(Incarnation, String)>,
+    /// The id of the old replica, if its files are gone and a voter has all records.
+    pub empty: Option<NodeId>,
 }
 
 #[derive(Debug, Default)]
@@ -47,9 +49,10 @@ pub(super) async fn run(
         let (order, asked_at) = (orders.borrow_and_update().clone(), Instant::now());
         if let Ok(state) = describe(&client, client.log().group()).await {
             let mut refusal = None;
-            if let Some(step) = order.as_ref().and_then(|order| next_step(order, &state))
+            if let Some(order) = &order
+                && let Some(step) = next_step(order, &state)
                 && let Err(ClientError::Server { code, text }) =
-                    client.step_move(&step, state.epoch).await
+                    client.step_move(&step, state.epoch, order.empty).await
             {
                 refusal =
                     matches!(code, ErrorCode::BadRequest | ErrorCode::DiskFull).then_some(text);
@@ -113,9 +116,13 @@ pub(super) fn is_over(plan: &Move, state: &GroupState) -> bool {
 }
 
 /// The step to ask for now. `None` if the move must wait, or is over.
-fn next_step(Order { plan, newcomer }: &Order, state: &GroupState) -> Option<MemberChange> {
+fn next_step(Order { plan, newcomer, empty }: &Order, state: &GroupState) -> Option<MemberChange> {
     let old = leaver(plan, state);
     if let Some(old) = old.filter(|old| !old.votes) {
+        // Its node may be the only one that can take the replica that completes a quorum.
+        if *empty == Some(old.id) {
+            return Some(MemberChange::Remove(old.id));
+        }
         if lacks_whole_quorum(state) {
             return (!is_decided(plan, state)).then_some(MemberChange::Remove(plan.id));
         }
@@ -143,7 +150,6 @@ fn next_step(Order { plan, newcomer }: &Order, state: &GroupState) -> Option<Mem
 
 #[cfg(test)]
 mod tests {
-    use loggos_client::NodeId;
     use loggos_protocol::placement::MoveReason;
 
     use super::*;
@@ -164,7 +170,7 @@ mod tests {
         let (members, next_id) = (members.iter().map(member).collect(), NodeId(next));
         let (from, to) = (Some(NodeId(1)), Some(NodeId(9)));
         let plan = Move { id: NodeId(4), from, to, reason: MoveReason::Drain, is_cancelled };
-        let order = Order { plan, newcomer: Some((Incarnation(7), "h:1".to_owned())) };
+        let order = Order { plan, newcomer: Some((Incarnation(7), "h:1".to_owned())), empty: None };
         next_step(&order, &GroupState { members, next_id, ..GroupState::default() })
     }
 
@@ -190,7 +196,7 @@ mod tests {
             let second = ReplicaProgress { holds_all: true, ..member(2, true) };
             let members = vec![member(1, false), second, third, newcomer];
             next_step(
-                &Order { plan, newcomer: None },
+                &Order { plan, newcomer: None, empty: None },
                 &GroupState { members, ..Default::default() },
             )
         };
@@ -200,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn removal_beside_a_full_voter_ends_and_keeps_the_old_copy() {
+    fn removal_beside_a_full_voter_ends_and_keeps_the_old_copy_unless_it_is_empty() {
         let member = |id, votes, is_full: bool| {
             let (id, node, holds_all) = (NodeId(id), NodeId(id), !is_full);
             ReplicaProgress {
@@ -217,8 +223,10 @@ mod tests {
         let plan = Move { id, from, to: None, reason: MoveReason::Repair, is_cancelled: false };
         let members = vec![member(1, true, false), member(2, true, true), member(3, false, false)];
         let mut state = GroupState { members, next_id: id, ..Default::default() };
-        let order = Order { plan, newcomer: None };
+        let order = Order { plan, newcomer: None, empty: None };
         assert_eq!(next_step(&order, &state), Some(MemberChange::Remove(id)));
+        let emptied = Order { empty: from, ..order.clone() };
+        assert_eq!(next_step(&emptied, &state), from.map(MemberChange::Remove));
         state.next_id = NodeId(5);
         assert_eq!((next_step(&order, &state), is_over(&plan, &state)), (None, true));
     }

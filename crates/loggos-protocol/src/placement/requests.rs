@@ -17,7 +17,8 @@ pub enum PlacementRequest {
     /// Returns the group's state, linearizably.
     Describe,
     /// One step of a move: an encoded [`MemberChange`](crate::MemberChange), with replica ids.
-    Step { change: Vec<u8>, if_epoch: Epoch },
+    /// The `empty` replica has lost its files, and may leave before the epoch is established.
+    Step { change: Vec<u8>, if_epoch: Epoch, empty: Option<NodeId> },
     /// Leaves a node's report with the control group's leader, which keeps it in memory.
     Report(NodeReport),
     /// Returns the last report of each node.
@@ -145,7 +146,7 @@ pub enum ReplicaCondition {
     Serving,
     /// The replica has learned of its removal, and waits to be deleted.
     Stopped,
-    /// Its files are gone, or it could not be created.
+    /// Its files are gone, or it could not be created or opened.
     Lost,
 }
 
@@ -175,4 +176,7 @@ pub struct NodeReport {
     pub replica_count: usize,
     /// The replicas that are new or not serving. Those of all 64 groups fit a request.
     pub replicas: Vec<LocalReplica>,
+    /// The groups whose replica is lost and has no files. One that fails to open may have records.
+    #[serde(default)]
+    pub emptied: Vec<GroupId>,
 }

@@ -13,6 +13,8 @@
 //!   established epoch, because none of them drops a copy that a quorum may need: adding a learner,
 //!   promoting one that holds everything, and cancelling a move. The promotion must take another
 //!   member's vote, or complete a quorum that holds everything.
+//! - Nor does it take an established epoch to demote or remove a replica whose files are gone. Only
+//!   the controller can vouch for that, because a silent replica may merely be restarting.
 //! - A learner gets its vote when it holds all that too, and is close behind the leader.
 //! - The responsive voters must form both quorums of the new configuration, the leader among them.
 //!   A voter whose disk hangs does not count. Nor may a change make a full voter necessary.
@@ -140,7 +142,7 @@ pub(crate) fn is_established(
 pub(crate) fn next_step(
     current: &Configuration,
     (change, if_epoch): (&MemberChange, Option<Epoch>),
-    (leader, cancels_move): (NodeId, bool),
+    (leader, drops_no_copy): (NodeId, bool),
     progress: &impl Fn(NodeId) -> MemberProgress,
 ) -> Result<ChangeStep, ChangeRefusal> {
     let holds = |member: &&Member| progress(member.node).held >= current.epoch;
@@ -193,7 +195,7 @@ pub(crate) fn next_step(
     let mends = promoted.is_some()
         && (next.voters().count() == current.voters().count()
             || next.voters().filter(holds).count() >= next.accept_quorum());
-    if let Some(wait) = wait.filter(|_| !mends && !cancels_move) {
+    if let Some(wait) = wait.filter(|_| !mends && !drops_no_copy) {
         return Ok(wait);
     }
     if next.member(leader).is_some_and(Member::may_lead) {
@@ -262,6 +264,16 @@ pub(crate) fn prepare_for_move(
     }
     let is_newest = |id: NodeId| current.next_node().is_some_and(|next| next.0 - 1 == id.0);
     Ok(matches!(change, MemberChange::Remove(id) if is_newest(*id)))
+}
+
+/// Whether the change only demotes or removes the replica that the controller knows to be `empty`.
+pub(crate) fn drops_empty_replica(change: &MemberChange, empty: Option<NodeId>) -> bool {
+    match *change {
+        MemberChange::Remove(id) | MemberChange::SetVotes { promote: None, demote: Some(id) } => {
+            empty == Some(id)
+        }
+        _ => false,
+    }
 }
 
 /// Applies `change` to the configuration, without advancing the epoch.

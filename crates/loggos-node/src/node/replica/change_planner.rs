@@ -12,7 +12,8 @@ use loggos_state::StateMachine;
 
 use super::kept_slots::KeptSlots;
 use crate::node::membership::changes::{
-    ChangeRefusal, ChangeStep, MemberProgress, is_established, next_step, prepare_for_move,
+    ChangeRefusal, ChangeStep, MemberProgress, drops_empty_replica, is_established, next_step,
+    prepare_for_move,
 };
 use crate::node::peers::links::Peers;
 use crate::node::{NodeOptions, Rejection};
@@ -84,6 +85,7 @@ impl ChangePlanner<'_> {
         now: Instant,
         change: &MemberChange,
         if_epoch: Option<Epoch>,
+        empty: Option<NodeId>,
     ) -> Result<ChangeStep, Rejection> {
         let mut current = self.led_configuration()?;
         let cancels_move =
@@ -94,8 +96,9 @@ impl ChangePlanner<'_> {
             return Err(Rejection::Change(ChangeRefusal::AddressGiven(*node)));
         }
         let progress = |node| self.progress_of(now, node);
+        let drops_no_copy = cancels_move || drops_empty_replica(change, empty);
         let step =
-            next_step(&current, (change, if_epoch), (self.core.id(), cancels_move), &progress);
+            next_step(&current, (change, if_epoch), (self.core.id(), drops_no_copy), &progress);
         let node_of = |replica| self.options.identity.node_of(replica);
         step.map_err(|refusal| match refusal {
             ChangeRefusal::NeedsHung(replica) => ChangeRefusal::NeedsHung(node_of(replica)),

@@ -110,7 +110,18 @@ impl Node {
         change: &MemberChange,
         if_epoch: Option<Epoch>,
     ) -> Result<ChangeStep, Rejection> {
-        let step = self.planner().next_step(now, change, if_epoch)?;
+        self.step_move(now, change, if_epoch, None)
+    }
+
+    /// Like [`Node::change_members`], for a controller that may know of an `empty` replica.
+    pub(crate) fn step_move(
+        &mut self,
+        now: Instant,
+        change: &MemberChange,
+        if_epoch: Option<Epoch>,
+        empty: Option<NodeId>,
+    ) -> Result<ChangeStep, Rejection> {
+        let step = self.planner().next_step(now, change, if_epoch, empty)?;
         if let MemberChange::SetVotes { promote: Some(id), .. } = *change
             && matches!(step, ChangeStep::Propose(_) | ChangeStep::Transfer(_))
             && self.map.is_some()

@@ -88,13 +88,13 @@ impl Server {
                 self.await_read_index(io, ReadLevel::ReadIndex, waiting);
                 return Ok(());
             }
-            PlacementRequest::Step { change, if_epoch } => {
+            PlacementRequest::Step { change, if_epoch, empty } => {
                 self.node.map().ok_or_else(|| invalid_argument("placement is off on this node"))?;
                 let if_epoch = Some(if_epoch);
                 let audited = Request::ChangeMembers { request, if_epoch, change: &change };
                 self.authorize(caller, &audited)?;
                 let change = MemberChange::decode(&change).map_err(|_| unsupported())?;
-                let waiting = AwaitingReadIndex::Change { conn, request, change, if_epoch };
+                let waiting = AwaitingReadIndex::Change { conn, request, change, if_epoch, empty };
                 self.await_read_index(io, ReadLevel::ReadIndex, waiting);
                 return Ok(());
             }

@@ -200,7 +200,8 @@ impl Server {
                     self.clients.fail(conn, id, error);
                     return Ok(());
                 }
-                let waiting = AwaitingReadIndex::Change { conn, request, change, if_epoch };
+                let waiting =
+                    AwaitingReadIndex::Change { conn, request, change, if_epoch, empty: None };
                 self.await_read_index(io, ReadLevel::ReadIndex, waiting);
             }
             Request::Status { request } => {
@@ -598,8 +599,8 @@ impl Server {
                     None => self.clients.fail_no_log(conn, request, log),
                 }
             }
-            AwaitingReadIndex::Change { conn, request, change, if_epoch } => {
-                let step = self.node.change_members(io.now(), &change, if_epoch);
+            AwaitingReadIndex::Change { conn, request, change, if_epoch, empty } => {
+                let step = self.node.step_move(io.now(), &change, if_epoch, empty);
                 self.needs_turn = true;
                 match change_response(request, step) {
                     Ok(response) => self.clients.respond(conn, &response),
