@@ -397,7 +397,8 @@ fn may_follow(earlier: &GroupPlacement, later: &GroupPlacement) -> bool {
 
 /// Checks that the group no longer needs a replica. The proof may come from any epoch since its
 /// retirement, and from voters that were destroyed afterwards. If its node `is_target` of a later
-/// move, any epoch since it has lost its vote will do, and one that has never voted needs no proof.
+/// move, any epoch since it has lost its vote will do, and one that is lost or has never voted
+/// needs no proof.
 fn check_proof(
     history: &GroupHistory,
     (id, is_target): (NodeId, bool),
@@ -406,6 +407,9 @@ fn check_proof(
     let first = history.configurations.iter().position(|(_, of)| has_retired(of, id));
     let mut first = first.ok_or("but its group has not retired it")?;
     if is_target {
+        if history.lost.contains(&id) {
+            return Ok(());
+        }
         let votes = |(_, of): &(Slot, Configuration)| of.voters().any(|voter| voter.node == id);
         let Some(last) = history.configurations.iter().rposition(votes) else { return Ok(()) };
         first = last + 1;

@@ -44,6 +44,7 @@ named! {
         Destroyed = "node destroyed",
         FolderLost = "replica's folder lost",
         RepairedBesideFull = "host replaced beside a full voter",
+        RebuiltBesideFull = "lost replica rebuilt beside a full voter",
         DrainedBesideFull = "node drained beside a full voter",
         RepairedBesideDamage = "host replaced beside a damaged entry",
         HungReplaced = "hung disk replaced",

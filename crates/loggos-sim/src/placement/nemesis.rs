@@ -8,7 +8,6 @@ use std::time::Duration;
 use loggos_base::rng::Rng;
 use loggos_base::{GroupId, NodeId};
 use loggos_client::Client;
-use loggos_log::DataDir;
 use loggos_paxos::Role;
 use loggos_protocol::placement::{GroupStage, MoveReason};
 use tokio::time::{Instant, sleep};
@@ -180,13 +179,9 @@ fn destroy_data(world: &mut World, rng: &mut Rng) {
         let map = world.map();
         let founded = map.placements().filter(|(_, route)| route.stage.is_founded());
         let (group, _) = pick(rng, &Vec::from_iter(founded));
-        let history = &mut world.checker.groups[usize::from(group.0)];
-        let member = pick(rng, &Vec::from_iter(&history.newest().members));
-        let (replica, id) = (member.node, node_of(member));
-        history.lost.insert(replica);
-        world.note(Count::FolderLost, format!("replica {replica} of group {group} on node {id}"));
-        world.crash(id, true, millis(rng, 200, 2000));
-        DataDir::delete_replica(&mut world.node_mut(id).io, group).expect("the disk has no faults");
+        let members = &world.checker.group(group).newest().members;
+        let id = node_of(pick(rng, &Vec::from_iter(members)));
+        world.lose_folder(group, id, millis(rng, 200, 2000));
         return;
     }
     world.destroy_host_of(pick(rng, &dispensable));

@@ -59,7 +59,7 @@ pub(super) struct Plan {
     pub has_transactions: bool,
     requires_tokens: bool,
     has_shared_hosts: bool,
-    segment_bytes: u64,
+    pub segment_bytes: u64,
     held_segments: u64,
     election_timeout: Duration,
     latency_max: Duration,

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use loggos_base::limits::{BLOCK_SIZE, ENTRY_HEADER_SIZE};
 use loggos_base::rng::Rng;
-use loggos_base::{GroupId, Instant, NodeId, Slot};
+use loggos_base::{GroupId, Instant, LogConfig, NodeId, Slot};
 use loggos_client::Client;
 use loggos_log::DataDir;
 use loggos_log::inspect::inspect;
@@ -17,15 +17,16 @@ use tokio::time::sleep;
 
 use super::checks::{node_of, voting_nodes};
 use super::counts::Count;
-use super::plan::zone;
+use super::plan::{ENTRY_BYTES_MAX, zone};
 use super::settling;
 use super::workload::Workload;
 use super::world::{Shared, World, retry, wait_until_clear};
 use crate::checks::Violation;
+use crate::machines::client::log_name;
 use crate::plan::{millis, pick};
 
 const REPLACED_WITHIN: Duration = Duration::from_mins(3);
-const FILLED_WITHIN: Duration = Duration::from_secs(30);
+const BALLAST_BYTES: usize = ENTRY_BYTES_MAX / 3;
 
 pub(super) async fn run(
     shared: &Shared,
@@ -34,20 +35,22 @@ pub(super) async fn run(
     rng: &mut Rng,
 ) -> Result<(), Violation> {
     let Some((group, leaver, other)) = choose_victims(&shared.borrow(), rng) else { return Ok(()) };
-    let outcome = pick(
-        rng,
+    let outcomes: &[Count] = if shared.borrow().dispensable().contains(&leaver) {
         &[
             Count::RepairedBesideFull,
             Count::DrainedBesideFull,
             Count::RepairedBesideDamage,
             Count::HungReplaced,
             Count::HungBesideFull,
-        ],
-    );
+        ]
+    } else {
+        &[Count::RebuiltBesideFull]
+    };
+    let outcome = pick(rng, outcomes);
     match outcome {
         Count::HungReplaced | Count::HungBesideFull => {
             if outcome == Count::HungBesideFull {
-                fill_disk(shared, group, other, rng).await;
+                fill_disk(shared, client, (group, other), rng).await?;
             }
             shared.borrow_mut().node_mut(leaver).io.disk.stand_still(Instant(u64::MAX / 2));
         }
@@ -60,8 +63,12 @@ pub(super) async fn run(
             world.destroy_host_of(leaver);
         }
         Count::RepairedBesideFull => {
-            fill_disk(shared, group, other, rng).await;
+            fill_disk(shared, client, (group, other), rng).await?;
             shared.borrow_mut().destroy_host_of(leaver);
+        }
+        Count::RebuiltBesideFull => {
+            fill_disk(shared, client, (group, other), rng).await?;
+            shared.borrow_mut().lose_folder(group, leaver, millis(rng, 200, 2000));
         }
         _ => {
             // Without a place for the control group's replica, the drain is rightly refused.
@@ -70,7 +77,7 @@ pub(super) async fn run(
             if control.contains(&leaver) && !has_spare_host(&map, control, (leaver, Some(other))) {
                 return Ok(());
             }
-            fill_disk(shared, group, other, rng).await;
+            fill_disk(shared, client, (group, other), rng).await?;
             shared.borrow_mut().node_mut(leaver).may_leave = true;
             let (store, nodes) = (MapStore::new(client, &shared.borrow().map()), [leaver]);
             retry("drain a node beside a full one", || store.drain(&nodes)).await?;
@@ -80,6 +87,9 @@ pub(super) async fn run(
     let is_full = !matches!(outcome, Count::HungReplaced | Count::RepairedBesideDamage);
     let full = is_full.then_some(other);
     wait_until_clear(shared, REPLACED_WITHIN, |world| {
+        if outcome == Count::RebuiltBesideFull {
+            return find_missing_voter(world, group);
+        }
         let (group, _) = world.map().placements().find(|&(group, route)| {
             let mut members = world.checker.group(group).newest().members.iter();
             let may_stay = group == world.map().control_group()
@@ -100,6 +110,14 @@ pub(super) async fn run(
     settling::settle(shared).await
 }
 
+/// Says why the group has not got all its voters back yet.
+fn find_missing_voter(world: &World, group: GroupId) -> Option<String> {
+    let history = world.checker.group(group);
+    let intact = history.newest().voters().filter(|voter| !history.lost.contains(&voter.node));
+    let (count, wanted) = (intact.count(), usize::from(world.plan.settings.replicas));
+    (count < wanted).then(|| format!("group {group} has only {count} intact voters"))
+}
+
 /// Whether a healthy host could take the leaver's place. The control group may be on all of them.
 fn has_spare_host(
     map: &ClusterMap,
@@ -115,28 +133,48 @@ fn has_spare_host(
     })
 }
 
-/// A group, a voter whose replicas have another place, and a voter in another zone.
+/// A group, a voter whose replicas have another place if there is one, and a voter in another zone.
 fn choose_victims(world: &World, rng: &mut Rng) -> Option<(GroupId, NodeId, NodeId)> {
     let group = GroupId(rng.below(world.plan.groups.into()) as u16);
     let (voters, dispensable) =
         (voting_nodes(world.checker.group(group).newest()), world.dispensable());
-    let leaver = *voters.iter().find(|id| dispensable.contains(id))?;
+    let leaver = *voters.iter().max_by_key(|id| dispensable.contains(id))?;
     let others = voters.into_iter().filter(|id| zone(*id) != zone(leaver));
     // A full node that has a neighbour in its zone is relieved before the second fault.
     let other = others.min_by_key(|id| dispensable.contains(id))?;
     (!world.plan.is_calm).then_some((group, leaver, other))
 }
 
-/// Takes the disk's free space, and lets the node fall behind.
-async fn fill_disk(shared: &Shared, group: GroupId, id: NodeId, rng: &mut Rng) {
-    let is_filling = |world: &World| {
-        let has_room = world.nodes[&id].replica(group).is_some_and(|of| of.log().has_room());
-        has_room.then(String::new)
-    };
+/// Takes the disk's free space. The node usually falls further behind than its reserve would let it
+/// catch up. The records for that are never trimmed, so the disk stays full.
+async fn fill_disk(
+    shared: &Shared,
+    client: &Client,
+    (group, id): (GroupId, NodeId),
+    rng: &mut Rng,
+) -> Result<(), Violation> {
+    let plan = shared.borrow().plan;
+    let name = log_name(3, group, plan.groups);
+    let config = LogConfig::named(&name);
+    let ballast = client.of_log(retry("create a log", || client.create_log(&config)).await?);
     let used = shared.borrow().nodes[&id].io.disk.used_bytes();
     shared.borrow_mut().node_mut(id).io.disk.set_capacity(used);
-    drop(wait_until_clear(shared, FILLED_WITHIN, is_filling).await);
-    sleep(millis(rng, 0, 5000)).await;
+    let has_room =
+        || shared.borrow().nodes[&id].replica(group).is_some_and(|of| of.log().has_room());
+    let mut behind_bytes = pick(rng, &[0, 3, 3, 3]) * plan.segment_bytes;
+    while has_room() || behind_bytes > 0 {
+        if !has_room() {
+            behind_bytes = behind_bytes.saturating_sub(BALLAST_BYTES as u64);
+        }
+        let append = || {
+            // The checks of backups expect every record to differ.
+            let (record, log) = (rng.next_u64().to_le_bytes().repeat(BALLAST_BYTES / 8), &ballast);
+            async move { log.append(&[record]).await }
+        };
+        retry("append beside a full disk", append).await?;
+    }
+    sleep(millis(rng, 0, 2000)).await;
+    Ok(())
 }
 
 /// Flips a bit in one of the stopped node's recent entries. Its log must show that the slot is

@@ -195,6 +195,17 @@ impl World {
         }
     }
 
+    /// Deletes the folder of the node's replica, while the node is down for `span`.
+    pub(super) fn lose_folder(&mut self, group: GroupId, id: NodeId, span: Duration) {
+        let history = &mut self.checker.groups[usize::from(group.0)];
+        let member = history.newest().members.iter().find(|member| node_of(member) == id);
+        let replica = member.expect("the node has a member").node;
+        history.lost.insert(replica);
+        self.note(Count::FolderLost, format!("replica {replica} of group {group} on node {id}"));
+        self.crash(id, true, span);
+        DataDir::delete_replica(&mut self.node_mut(id).io, group).expect("the disk has no faults");
+    }
+
     /// Pauses the node if it runs. A controller that is spared goes on, as its successor's rival.
     pub(super) fn pause(&mut self, id: NodeId, spares_controller: bool, span: Duration) {
         let Some(node) = self.nodes.get(&id).filter(|of| of.process.is_some()) else { return };
