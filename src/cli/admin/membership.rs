@@ -13,8 +13,8 @@ use loggos_client::{ChangeOptions, ClientError, ClientOptions, ClusterStatus, Gr
 use loggos_kafka::operator::Operator;
 use loggos_log::{Identity, SUMMARY_FEATURE_LEVEL};
 use loggos_node::wire::status::{MemberRole, MemberStatus};
+use loggos_protocol::compaction;
 use loggos_protocol::placement::{ClusterMap, PlacedNode};
-use loggos_protocol::{LimitStatus, compaction};
 use serde::Serialize;
 use tracing::{error, info, warn};
 
@@ -411,10 +411,9 @@ impl ListedMember {
         let reports = all.filter(|report| report.node == member.id);
         let answers = || reports.clone().filter_map(|report| report.status.as_ref());
         let lag = reports.clone().filter_map(|report| report.lag).max();
-        let mut limits = answers().flat_map(|of| &of.limits);
         let state = if lag.is_none() || member.refused.is_some() {
             "unreachable"
-        } else if limits.any(|limit| limit.name == LimitStatus::DISK_WAIT_MS) {
+        } else if answers().any(super::status::is_stalled) {
             "disk-stalled"
         } else if answers().any(|of| of.disk_full) {
             "disk-full"

@@ -12,6 +12,7 @@ use loggos_client::{
 use loggos_node::wire::status::{
     DamageStatus, IoBackend, MemberRole, RoleStatus, SnapshotStatus, SpaceHeldStatus,
 };
+use loggos_protocol::LimitStatus;
 
 use super::warnings::{write_clocks, write_limits};
 use crate::cli::args::{StatusArgs, StatusCheck};
@@ -97,7 +98,7 @@ fn check(group: &GroupStatus, wanted: StatusCheck) -> Result<(), String> {
         QuorumState::Degraded => !needs_all,
         QuorumState::VotesLost | QuorumState::Lost => false,
     };
-    if !has_votes || lacks_room(group) {
+    if !has_votes || disk_obstacle(group).is_some() {
         return Err(describe_quorum(group));
     }
     let mut answers = group.nodes.iter().filter_map(|node| node.status.as_ref());
@@ -220,7 +221,9 @@ fn describe_quorum(group: &GroupStatus) -> String {
     let left = match (state, failures_survivable) {
         (QuorumState::Lost, _) => "appends wait".to_owned(),
         (QuorumState::VotesLost, _) if group.leader.is_none() => "appends wait".to_owned(),
-        _ if lacks_room(group) => "but appends wait because disks are full".to_owned(),
+        _ if let Some(why) = disk_obstacle(group) => {
+            format!("but appends wait because disks {why}")
+        }
         (_, 0) => "no other member may fail".to_owned(),
         (_, 1) => "1 more member may fail".to_owned(),
         (_, more) => format!("{more} more members may fail"),
@@ -233,15 +236,24 @@ fn describe_quorum(group: &GroupStatus) -> String {
     line
 }
 
-/// Whether full disks block writes: the leader's is full, or too few voters remain for a quorum.
-fn lacks_room(group: &GroupStatus) -> bool {
-    let answers = group.nodes.iter().filter_map(|node| node.status.as_ref());
-    let is_learner = |of: &NodeStatus| {
-        of.members.iter().any(|own| own.id == of.node && own.role == MemberRole::Learner)
+/// How disks block writes, if the leader's is full or too few voters can store an append.
+fn disk_obstacle(group: &GroupStatus) -> Option<&'static str> {
+    let is_learner = |node: &NodeStatus| {
+        node.members.iter().any(|own| own.id == node.node && own.role == MemberRole::Learner)
     };
-    let (full, free): (Vec<_>, Vec<_>) =
-        answers.filter(|of| !is_learner(of)).partition(|of| of.disk_full);
-    full.iter().any(|of| Some(of.node) == group.leader || free.len() < of.accept_quorum)
+    let answers = group.nodes.iter().filter_map(|node| node.status.as_ref());
+    let (blocked, able): (Vec<_>, Vec<_>) = answers
+        .filter(|node| !is_learner(node))
+        .partition(|node| node.disk_full || is_stalled(node));
+    let blocks = |node: &&NodeStatus| {
+        (node.disk_full && Some(node.node) == group.leader) || able.len() < node.accept_quorum
+    };
+    let has_stalled = blocked.iter().any(|node| is_stalled(node));
+    blocked.iter().any(blocks).then_some(if has_stalled { "hang" } else { "are full" })
+}
+
+pub(super) fn is_stalled(node: &NodeStatus) -> bool {
+    node.limits.iter().any(|limit| limit.name == LimitStatus::DISK_WAIT_MS)
 }
 
 /// The recovery steps for the operator: which nodes to start, and how to restore lost votes.
@@ -255,7 +267,9 @@ fn quorum_steps(group: &GroupStatus) -> Vec<String> {
     let full =
         group.nodes.iter().filter(|node| node.status.as_ref().is_some_and(|of| of.disk_full));
     let full = Vec::from_iter(full.map(|node| node.node));
-    if !full.is_empty() {
+    if !full.is_empty() && group.leader.is_none() {
+        steps.push(format!("free space on node {}", list(&full)));
+    } else if !full.is_empty() {
         steps.push(format!("trim logs, or free space on node {}", list(&full)));
         steps.push("trimming a compacted log deletes its keys".to_owned());
     }

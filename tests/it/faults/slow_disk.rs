@@ -144,6 +144,16 @@ fn a_leader_whose_disk_hangs_is_followed_by_another_and_comes_back() {
 }
 
 #[test]
+fn the_check_of_the_status_fails_while_a_majority_hangs() {
+    let Some(loaded) = Loaded::start() else { return };
+    let leader = loaded.cluster.wait_for_leader();
+    (0..NODES).filter(|index| *index != leader).for_each(|index| loaded.disks[index].hang());
+    wait_for("the check names the cause", || {
+        loaded.cluster.command("status --check").err().filter(|why| why.contains("disks hang"))
+    });
+}
+
+#[test]
 fn appends_resume_soon_after_all_disks_have_hung() {
     let Some(loaded) = Loaded::start() else { return };
     loaded.disks.iter().for_each(Disk::hang);
