@@ -1,11 +1,12 @@
 //! `loggos log` and `loggos trim`: the logs of a cluster.
 
+use std::ops::Range;
 use std::time::Duration;
 
 use loggos_base::{FenceToken, LogId, Position};
 use loggos_client::blocking::Client;
 use loggos_client::{
-    ClientError, LogConfig, LogStatus, ReadLevel, ReadOptions, Retention, TrimError,
+    ClientError, LogConfig, LogStatus, ReadLevel, ReadOptions, Record, Retention, TrimError,
 };
 use loggos_loadgen::report::bytes;
 use loggos_protocol::internal_logs::{is_internal, require_ordinary};
@@ -252,21 +253,19 @@ struct Ages {
 impl Ages {
     fn of(client: &Client, log: &LogStatus) -> Result<Ages, CliError> {
         let client = client.of_log(LogId(log.log));
-        let arrived = |position| {
-            // With a wait, a read behind an open transaction is empty instead of failing.
-            let wait = Duration::from_millis(1);
-            let options = ReadOptions { records_max: 1, wait, ..ReadOptions::default() };
-            match client.read(Position(position), options) {
-                Ok(batch) => Ok(batch.iter().next().map(|record| record.timestamp_ms)),
-                // The record was trimmed after the status was read.
-                Err(ClientError::Trimmed { .. }) => Ok(None),
-                Err(error) => Err(CliError::failed(error)),
-            }
-        };
-        if log.first == log.tail {
+        let Some(oldest) = first_record_in(&client, log.first..log.tail)? else {
             return Ok(Ages { oldest_ms: None, newest_ms: None });
+        };
+        // The last positions may be aborted, undecided or compacted away, so bisect if need be.
+        let (mut newest, mut end, mut from) = (oldest.clone(), log.tail, log.tail - 1);
+        while newest.position.0 + 1 < end {
+            match first_record_in(&client, from..end)? {
+                Some(later) => newest = later,
+                None => end = from,
+            }
+            from = (newest.position.0 + 1).midpoint(end);
         }
-        Ok(Ages { oldest_ms: arrived(log.first)?, newest_ms: arrived(log.tail - 1)? })
+        Ok(Ages { oldest_ms: Some(oldest.timestamp_ms), newest_ms: Some(newest.timestamp_ms) })
     }
 
     fn add_to(&self, mut log: Value) -> Value {
@@ -274,6 +273,27 @@ impl Ages {
         log["newest_ms"] = self.newest_ms.into();
         log
     }
+}
+
+/// The first record at these positions that can be read now.
+fn first_record_in(client: &Client, positions: Range<u64>) -> Result<Option<Record>, CliError> {
+    // With a wait, a read behind an open transaction is empty instead of failing.
+    let wait = Duration::from_millis(1);
+    let options = ReadOptions { records_max: 1, wait, ..ReadOptions::default() };
+    let mut from = Position(positions.start);
+    while from.0 < positions.end {
+        from = match client.read(from, options) {
+            Ok(batch) if batch.is_empty() => break,
+            Ok(batch) => match batch.iter().next() {
+                Some(record) => return Ok((record.position.0 < positions.end).then_some(record)),
+                None => batch.next(),
+            },
+            // The log was trimmed after its status was read.
+            Err(ClientError::Trimmed { first }) => first,
+            Err(error) => return Err(CliError::failed(error)),
+        };
+    }
+    Ok(None)
 }
 
 /// What `log show` prints below the row of the log.

@@ -123,6 +123,30 @@ fn readers_wait_for_an_open_transaction_and_status_shows_it() {
 }
 
 #[test]
+fn log_show_finds_the_newest_record_before_undecided_and_aborted_ones() {
+    let cluster = start(1);
+    let client = cluster.client();
+    let log = client.of_log(LogId(0));
+    (0..20).for_each(|_| _ = log.append(&["kept"]).unwrap());
+    std::thread::sleep(Duration::from_millis(5));
+    let last = log.append(&["newest"]).unwrap().first;
+    let newest = log.read(last, ReadOptions::default()).unwrap().iter().next().unwrap();
+    let user = leave_open(&client, &[LogId(0); 7], Duration::from_hours(1));
+    let shown = || {
+        let text = cluster.command("log show default --json").unwrap();
+        serde_json::from_str::<serde_json::Value>(&text).unwrap()["newest_ms"].as_u64()
+    };
+    assert_eq!(shown(), Some(newest.timestamp_ms));
+    client.block_on(async |client| {
+        let end = TransactionChange::End(ID.into(), user, Ending { commits: false, number: None });
+        let home = client.of_group(GroupId::of_log_name(ID, GROUPS));
+        home.change_transaction(end).await.unwrap().unwrap();
+    });
+    assert_eq!(read(&client, LogId(0)).len(), 21);
+    assert_eq!(shown(), Some(newest.timestamp_ms));
+}
+
+#[test]
 fn an_abandoned_transaction_times_out_even_after_a_restart() {
     let mut cluster = start(1);
     let logs = create_logs(&cluster.client());
