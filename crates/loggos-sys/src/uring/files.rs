@@ -16,11 +16,15 @@ use loggos_io::{
     Disk, DiskError, DiskEvent, Event, FileId, FileOptions, Sync, Token, WritePart, check_name,
     check_rename,
 };
+use tracing::warn;
 
 use super::ops::{Op, OpId, Write};
 use super::{ATTEMPTS_MAX, IOVECS_KEPT_MAX, LogSync, RecvChunk, Uring};
 use crate::shared::storage;
 use crate::shared::storage::{assert_aligned, check_folder, explain_open};
+
+/// Fewer cancellations than this come from a brief shortage, and are not worth a warning.
+const UNSTARTED_QUIET: u64 = 1024;
 
 impl Uring {
     /// Submits a file operation. If it cannot be started, the next turn reports that.
@@ -110,6 +114,13 @@ impl Uring {
         // The kernel cancels an operation for which it cannot start a worker, for example at a
         // limit on processes. That one has not begun, and is repeated until the limit lifts.
         let is_unstarted = -result == libc::ECANCELED;
+        self.unstarted += u64::from(is_unstarted);
+        if is_unstarted && self.unstarted >= UNSTARTED_QUIET && self.unstarted.is_power_of_two() {
+            warn!(
+                "the kernel cannot start a worker thread for disk I/O: raise the limit on \
+                 processes (`ulimit -u`, TasksMax or pids.max)"
+            );
+        }
         // Never retry a failed flush: the kernel could then report success for data that it has
         // dropped.
         if is_unstarted || (again && !is_flush && self.ops.attempt(id) <= ATTEMPTS_MAX) {

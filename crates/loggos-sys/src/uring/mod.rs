@@ -90,6 +90,8 @@ pub struct Uring {
     stats: UringStats,
     /// The number of writes in flight. While it is nonzero, every turn sleeps or yields the CPU.
     writes_inflight: usize,
+    /// How many file operations the kernel has cancelled for want of a worker thread.
+    unstarted: u64,
     poll: BusyPoll,
     sleeps: SleepDetector,
     /// Events that arose outside a turn; the next turn returns them.
@@ -151,6 +153,7 @@ impl Uring {
             options,
             stats: UringStats::default(),
             writes_inflight: 0,
+            unstarted: 0,
             poll,
             sleeps: SleepDetector::default(),
             deferred: Vec::new(),
