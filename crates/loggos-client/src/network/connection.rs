@@ -67,8 +67,8 @@ pub enum ConnectionError {
     /// The response matches no request in flight.
     #[error("an answer to request {:x}, which is not in flight", .0.0)]
     UnknownRequest(RequestId),
-    /// The response's kind or size does not match its request.
-    #[error("the reply does not match its request: {0}")]
+    /// The response does not match its request, or rejects the whole connection.
+    #[error("{0}")]
     WrongAnswer(&'static str),
 }
 
@@ -1010,8 +1010,9 @@ fn answer<'a, T>(
     if let Response::Records { block, .. } = &mut response
         && !delivery.is_as_stored
     {
-        *block = decompress_records(block, plain)
-            .map_err(|_| ConnectionError::WrongAnswer("its records cannot be decompressed"))?;
+        *block = decompress_records(block, plain).map_err(|_| {
+            ConnectionError::WrongAnswer("the reply's records cannot be decompressed")
+        })?;
     }
     match (&response, expected) {
         (Response::Records { .. }, Expected::Follow) => {
@@ -1043,12 +1044,12 @@ fn answer<'a, T>(
             // If the original append was already applied, its void (`asked == 0`) gets the original
             // record count.
             if *records != asked && asked > 0 {
-                let why = "the record count differs from the append's";
+                let why = "the reply's record count differs from the append's";
                 return Err(ConnectionError::WrongAnswer(why));
             }
         }
         // Leave the request in flight, so that `drain` reports its outcome as unknown.
-        _ => return Err(ConnectionError::WrongAnswer("unexpected reply kind")),
+        _ => return Err(ConnectionError::WrongAnswer("the reply is of the wrong kind")),
     }
     let tag = slab.remove(id).ok_or(ConnectionError::UnknownRequest(id))?;
     on_incoming(Incoming::Reply { tag, response }, delivery);
