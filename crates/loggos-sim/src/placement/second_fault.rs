@@ -26,6 +26,9 @@ use crate::machines::client::log_name;
 use crate::plan::{millis, pick};
 
 const REPLACED_WITHIN: Duration = Duration::from_mins(3);
+/// A rebuild on the same node takes five epochs, which must fit the full voter's reserve of one
+/// segment. The smallest simulated segments have 18 blocks, and real ones at least a thousand.
+const REBUILD_SEGMENT_BYTES_MIN: u64 = 32 * BLOCK_SIZE as u64;
 const BALLAST_BYTES: usize = ENTRY_BYTES_MAX / 3;
 
 pub(super) async fn run(
@@ -43,8 +46,10 @@ pub(super) async fn run(
             Count::HungReplaced,
             Count::HungBesideFull,
         ]
-    } else {
+    } else if shared.borrow().plan.segment_bytes >= REBUILD_SEGMENT_BYTES_MIN {
         &[Count::RebuiltBesideFull]
+    } else {
+        return Ok(());
     };
     let outcome = pick(rng, outcomes);
     match outcome {
