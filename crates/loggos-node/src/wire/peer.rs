@@ -647,3 +647,21 @@ fn accepted_slots(payload: &[u8]) -> Result<Vec<AcceptedSlot>, WireError> {
     }
     Ok(accepted)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_full_member_reports_its_reserve_but_no_room_for_appends() {
+        let full =
+            Resources { level: RoomLevel::Trims, append_bytes: Some(0), ..Resources::default() };
+        let nearly_full = Resources { append_bytes: Some(4096), ..Resources::default() };
+        for sent in [Resources { reserve_bytes: NonZeroU64::new(4096), ..full }, full, nearly_full]
+        {
+            let mut bytes = Vec::new();
+            sent.write(&mut bytes);
+            assert_eq!(Resources::read(&mut FieldReader::new(FrameKind::Alive, &bytes)), Ok(sent));
+        }
+    }
+}
