@@ -139,6 +139,12 @@ impl Budget {
         !self.is_tight() && self.has_room(bytes)
     }
 
+    /// Like [`Budget::has_room`], for a client that is known to read its replies. It may overdraw
+    /// the budget by an eighth, so that a stream of new clients that stall cannot hold it up.
+    pub fn has_room_for_reader(&self, bytes: usize) -> bool {
+        self.used_bytes() + bytes <= self.bytes_max + self.bytes_max / 8
+    }
+
     /// How much of `bytes` to use, for a caller that can manage with less. Above one half, the
     /// result shrinks with the cube of the free part, so that even hundreds of callers leave room.
     pub fn ration(&self, bytes: usize) -> usize {
@@ -150,8 +156,9 @@ impl Budget {
     }
 
     /// Selects the connections to close: those that have kept the most bytes since the previous
-    /// call, until the budget would no longer be tight. Those that have long been silent are
-    /// selected down to one half, or large messages might never fit. Each port calls this for its
+    /// call, until the budget would no longer be tight. Silent ones are selected down to one
+    /// half: at once if the budget is tight, or new clients that stall would keep it so, and
+    /// otherwise after a long time, or large messages might never fit. Each port calls this for its
     /// own connections.
     pub fn stalled<'a, T>(&self, connections: impl Iterator<Item = (T, &'a Account)>) -> Vec<T> {
         let mut stalled = Vec::from_iter(
@@ -161,7 +168,9 @@ impl Budget {
         );
         stalled.sort_by_key(|(_, (bytes, _))| Reverse(*bytes));
         let mut used = self.used_bytes();
-        let select = |(connection, (bytes, is_silent))| {
+        let sweeps_min = if self.is_tight() { 1 } else { SILENT_SWEEPS };
+        let select = |(connection, (bytes, silent_sweeps))| {
+            let is_silent = silent_sweeps >= sweeps_min;
             let is_needed = used > if is_silent { self.bytes_max / 2 } else { self.tight_bytes() };
             used = used.saturating_sub(if is_needed { bytes } else { 0 });
             is_needed.then_some(connection)
@@ -203,11 +212,12 @@ impl Account {
         (self.is_allowed(bytes) || self.budget().has_room(bytes)).then(|| self.charge(bytes))
     }
 
-    /// Counts memory that an idle client may keep, unless there is too much of that.
+    /// Counts memory that an idle client may keep, unless there is too much of that. One account
+    /// takes at most three times what it leaves for the others.
     pub fn try_keep(&self, bytes: usize) -> Option<Lasting> {
         let Holdings { budget, lasting, .. } = &*self.0;
-        let fits = lasting.load(Relaxed) + bytes <= ALLOWANCE_BYTES
-            || budget.lasting.load(Relaxed) + bytes <= budget.bytes_max / 4;
+        let left = (budget.bytes_max / 4).saturating_sub(budget.lasting.load(Relaxed) + bytes);
+        let fits = lasting.load(Relaxed) + bytes <= ALLOWANCE_BYTES.max(3 * left);
         fits.then(|| {
             self.add_lasting(bytes);
             Lasting { account: self.clone(), bytes }
@@ -230,15 +240,15 @@ impl Account {
         self.0.held.load(Relaxed) + more <= ALLOWANCE_BYTES
     }
 
-    /// The bytes that were kept since the last sweep, and whether the client has long been silent.
+    /// The bytes that were kept since the last sweep, and the number of sweeps without progress.
     /// A busy client always holds some memory too, but it turns that memory over.
-    fn take_stall(&self) -> (usize, bool) {
+    fn take_stall(&self) -> (usize, u32) {
         let Holdings { held, progress, held_at_sweep, silent_sweeps, .. } = &*self.0;
         let progress = progress.swap(0, Relaxed);
         let bytes = held_at_sweep.swap(held.load(Relaxed), Relaxed).saturating_sub(progress);
         let sweeps = if bytes > 0 && progress == 0 { silent_sweeps.load(Relaxed) + 1 } else { 0 };
         silent_sweeps.store(sweeps, Relaxed);
-        (bytes, sweeps >= SILENT_SWEEPS)
+        (bytes, sweeps)
     }
 }
 
@@ -325,6 +335,7 @@ mod tests {
         assert!(!budget.has_room(MIB) && budget.has_room(SMALL_BYTES_MAX));
         held.resize(100 * MIB);
         assert!(modest.try_charge(MIB).is_none());
+        assert!(budget.has_room_for_reader(12 * MIB) && !budget.has_room_for_reader(13 * MIB));
         let small = modest.try_charge(ALLOWANCE_BYTES);
         assert!(small.is_some() && modest.try_charge(1).is_none());
         drop((held, small));
@@ -347,9 +358,19 @@ mod tests {
         let mut held = [0, 1, 2, 3].map(|at| accounts[at].charge([5, 50, 15, 25][at] * MIB));
         assert_eq!(stalled(), [], "nobody has held memory for a whole interval");
         held[1] = accounts[1].charge(60 * MIB);
+        [0, 2, 3].into_iter().for_each(|at| accounts[at].note_progress(1));
         assert_eq!(stalled(), [3, 2]);
         held[1].resize(30 * MIB);
         assert_eq!(stalled(), [], "there is room");
+    }
+
+    #[test]
+    fn a_tight_budget_sheds_silent_connections_down_to_one_half() {
+        let budget = Budget::of_process(400 << 20);
+        let accounts = [(); 8].map(|()| budget.account());
+        let _held = accounts.each_ref().map(|account| account.charge(10 * MIB));
+        let sweep = || budget.stalled(accounts.iter().enumerate()).len();
+        assert_eq!([sweep(), sweep()], [0, 3]);
     }
 
     #[test]
@@ -369,12 +390,13 @@ mod tests {
     fn lasting_memory_is_no_stall_and_takes_a_quarter_at_most() {
         let budget = Budget::of_process(400 << 20);
         let (idle, other) = (budget.account(), budget.account());
-        let kept = (idle.try_keep(25 * MIB).unwrap(), other.try_keep(ALLOWANCE_BYTES).unwrap());
-        assert!(idle.try_keep(1).is_none() && other.try_keep(1).is_none());
+        let kept = (idle.try_keep(18 * MIB).unwrap(), other.try_keep(5 * MIB).unwrap());
+        assert!(idle.try_keep(1).is_none() && other.try_keep(MIB).is_none());
+        assert!(budget.account().try_keep(MIB).is_some());
         assert!(budget.has_room(100 * MIB), "idle clients would keep it out for ever");
         let held = other.charge(70 * MIB);
         assert!((0..3).all(|_| budget.stalled([((), &idle)].into_iter()).is_empty()));
         drop((kept, held));
-        assert!(budget.used_bytes() == 0 && idle.try_keep(25 * MIB).is_some());
+        assert!(budget.used_bytes() == 0 && idle.try_keep(18 * MIB).is_some());
     }
 }

@@ -249,6 +249,7 @@ impl Assembly {
             Service::Forwarder(forwarder) => {
                 let divisor = if lane.group == GroupId(0) { 1 } else { FORWARDERS_PER_PART };
                 forwarder.limit_connections(ConnectionLimits::within(connections / divisor, 1));
+                forwarder.set_client_memory(self.plan.client_memory.clone());
             }
             Service::None => {}
         }

@@ -11,7 +11,7 @@ use loggos_client::{
     QuorumState, ReadLevel, Transport,
 };
 use loggos_protocol::{
-    Codecs, FrameDecoder, FrameEncoder, Hello, HelloReply, HelloRole, PROTOCOL_VERSION,
+    Codecs, FrameDecoder, FrameEncoder, FrameKind, Hello, HelloReply, HelloRole, PROTOCOL_VERSION,
     RefuseReason, Routing, decode_hello_reply, encode_routed_hello,
 };
 use serde_json::Value;
@@ -175,4 +175,26 @@ fn node_at_its_relay_limit_refuses_only_further_relays() {
     wait_for("it serves its own clients", || entry.status());
     clients.pop();
     admitted();
+}
+
+#[test]
+fn relays_that_stall_count_against_the_memory_and_are_closed() {
+    secure::choose(None);
+    let mut cluster = Cluster::formatted(2);
+    cluster.start_node_with(0, &["--memory-bytes", "128M"]);
+    cluster.start_node(1);
+    let client = cluster.client();
+    (0..200).for_each(|_| _ = client.append(&[vec![b'x'; 100_000]]).unwrap());
+    let (entry, mut encoder, mut frames) = (&cluster.nodes[0], FrameEncoder::new(), Vec::new());
+    encoder.encode(FrameKind::Hello, GroupId(0), &[], &[], &mut Vec::new());
+    // A subscription to the start of the log, with all the credit that it can use.
+    let fields = [&1u64.to_le_bytes()[..], &[0; 12], &(32u32 << 20).to_le_bytes()].concat();
+    encoder.encode(FrameKind::Follow, GroupId(0), &fields, &[], &mut frames);
+    let subscribe = |_| {
+        let mut stream = wait_for("it relays", || relayed(&entry.address).ok());
+        stream.write_all(&frames).unwrap();
+        stream
+    };
+    let _stalled = Vec::from_iter((0..80).map(subscribe));
+    entry.wait_for_log("closing relays that have stalled");
 }

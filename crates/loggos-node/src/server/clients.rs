@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use loggos_base::records::Codecs;
 use loggos_base::{Ballot, GroupId, IdMap, Instant, LogId, Position, Quota};
-use loggos_budget::{ALLOWANCE_BYTES, Budget, Charge, EXHAUSTED};
+use loggos_budget::{ALLOWANCE_BYTES, Account, Budget, Charge, EXHAUSTED};
 use loggos_io::{CloseReason, ConnId, Io, MIGRATION_BYTES_MAX, Net, SendPart};
 use tracing::{debug, warn};
 
@@ -136,6 +136,8 @@ struct Client {
     charge: Option<Charge>,
     /// Whether it exceeds its allowance now.
     is_charged: bool,
+    /// Whether it has ever emptied a queue that exceeded its allowance.
+    has_drained: bool,
     /// Whether this is the pipe of a gateway in this process, which limits its own clients. It is
     /// never closed for want of memory.
     is_gateway: bool,
@@ -169,6 +171,7 @@ impl Client {
             is_dirty: false,
             charge: None,
             is_charged: false,
+            has_drained: false,
             is_gateway: from.port() == 0,
         }
     }
@@ -272,6 +275,21 @@ impl Clients {
         let accounts =
             clients.filter_map(|(conn, of)| Some((*conn, of.charge.as_ref()?.account())));
         self.memory.sweep(now, accounts)
+    }
+
+    /// Counts a waiting request with `charge`, and fails if that finds no room. A gateway has
+    /// already counted its own requests.
+    pub(super) fn charge_waiting<T>(
+        &mut self,
+        conn: ConnId,
+        charge: impl FnOnce(&Account) -> Option<T>,
+    ) -> Result<Option<T>, RequestError> {
+        let Some(client) = self.conns.get_mut(&conn).filter(|client| !client.is_gateway) else {
+            return Ok(None);
+        };
+        let buffers = client.charge.get_or_insert_with(|| self.memory.budget().account().charge(0));
+        let exhausted = || RequestError::new(ErrorCode::Overloaded, EXHAUSTED);
+        charge(buffers.account()).map(Some).ok_or_else(exhausted)
     }
 
     pub(super) fn admission(&self) -> &Admission {
@@ -719,13 +737,14 @@ impl Clients {
     /// Whether there is memory to queue a reply of this size.
     #[inline]
     pub(super) fn has_memory(&self, conn: ConnId, bytes: usize, limits: &ServerLimits) -> bool {
+        let budget = self.memory.budget();
         // A gateway may have reserved the whole budget for the very replies that it waits for.
         let is_allowed = |client: &Client| match client.queue.queued_bytes() {
             queued if client.is_gateway => queued < limits.client_queue_bytes_max,
+            0 if client.has_drained && budget.has_room_for_reader(REPLY_COPIES * bytes) => true,
             queued => REPLY_COPIES * (queued + bytes) <= ALLOWANCE_BYTES,
         };
-        self.memory.budget().has_room(REPLY_COPIES * bytes)
-            || self.conns.get(&conn).is_none_or(is_allowed)
+        budget.has_room(REPLY_COPIES * bytes) || self.conns.get(&conn).is_none_or(is_allowed)
     }
 
     /// Whether the client's queue has room for a huge reply. Without this check, many waiting reads
@@ -833,6 +852,7 @@ impl Clients {
         }
         client.queue.on_sent(parts);
         if client.is_charged {
+            client.has_drained |= client.queue.queued_bytes() == 0;
             client.settle(&self.memory, 0);
         }
         client.mark_dirty(conn, &mut self.dirty);

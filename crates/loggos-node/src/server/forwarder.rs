@@ -60,6 +60,11 @@ impl Forwarder {
         self.clients.set_limits(limits);
     }
 
+    /// Counts the relayed bytes against `budget`.
+    pub fn set_client_memory(&mut self, budget: loggos_budget::Budget) {
+        self.relays.set_budget(budget);
+    }
+
     pub(crate) fn await_disk(&mut self, operations: usize) {
         self.disk_operations = operations;
     }
@@ -113,6 +118,7 @@ impl Forwarder {
         }
         self.clients.expire_handshakes(io);
         self.relays.expire_attempts(io);
+        self.relays.close_stalled(io);
         self.clients.flush(io);
         Ok(Turn::Continue)
     }

@@ -9,10 +9,11 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use loggos_base::{Action, GroupId, Instant, Token, TokenId};
+use loggos_budget::{Charge, Lasting};
 use loggos_io::ConnId;
 use loggos_protocol::kv::{
-    ALL_SPACES, Encoded, EventPage, EventQuery, FEATURE_LEVEL, Outcome, Query, QueryRequest, Reply,
-    Revision, SpaceRequest,
+    ALL_SPACES, Compare, Encoded, EventPage, EventQuery, FEATURE_LEVEL, Op, Outcome, Query,
+    QueryRequest, Reply, Revision, SpaceRequest, Txn,
 };
 use loggos_state::{RepliesFull, permits, permits_change};
 
@@ -27,6 +28,9 @@ use crate::wire::{ErrorCode, RequestId, Response};
 const WAIT_MAX: Duration = Duration::from_mins(1);
 /// The largest reply that is still queued for a client whose reply queue is full.
 const SMALL_REPLY_BYTES: usize = 4096;
+
+/// The memory of a waiting query, without its keys, its operations and the name of its key space.
+const QUERY_BYTES: usize = 256;
 
 /// Roughly how many changes the woken queries may scan in one turn. This takes a few milliseconds.
 const CHANGES_PER_TURN_MAX: usize = 64 * 1024;
@@ -93,6 +97,13 @@ fn check_room(node: &Node, owner: TokenId, request: &SpaceRequest) -> Result<(),
     })
 }
 
+/// A decoded query, with the memory that it holds until its read index is confirmed.
+#[derive(Debug)]
+pub(super) struct AdmittedQuery {
+    pub request: QueryRequest,
+    _memory: Option<Charge>,
+}
+
 /// Decodes a query, and checks that it may be asked here.
 pub(super) fn check_query(
     node: &Node,
@@ -104,6 +115,31 @@ pub(super) fn check_query(
     let may_read = |token| permits(token, Action::Read, &request.space);
     check_space(node, &request.space, token.is_none_or(may_read))?;
     Ok(request)
+}
+
+/// Like [`check_query`], for a query that may have to wait.
+pub(super) fn admit_query(
+    node: &Node,
+    (clients, conn): (&mut Clients, ConnId),
+    token: Option<&Token>,
+    bytes: &[u8],
+) -> Result<Box<AdmittedQuery>, RequestError> {
+    let request = check_query(node, token, bytes)?;
+    let lists = if let Query::Txn(txn) = &request.query { list_bytes(txn) } else { 0 };
+    let held = QUERY_BYTES + bytes.len() + lists;
+    let _memory = clients.charge_waiting(conn, |account| account.try_charge(held))?;
+    Ok(Box::new(AdmittedQuery { request, _memory }))
+}
+
+/// The memory of a transaction's lists, without the keys and values in them.
+fn list_bytes(Txn { compares, success, failure }: &Txn) -> usize {
+    let nested = success.iter().chain(failure).map(|op| match op {
+        Op::Txn(nested) => list_bytes(nested),
+        _ => 0,
+    });
+    size_of::<Compare>() * compares.capacity()
+        + size_of::<Op>() * (success.capacity() + failure.capacity())
+        + nested.sum::<usize>()
 }
 
 /// Queues an encoded reply of a key space.
@@ -156,6 +192,7 @@ struct Poll {
     asker: Asker,
     wanted: EventQuery,
     deadline: Instant,
+    _memory: Option<Lasting>,
 }
 
 /// A watch query that has finished waiting, and is ready to be answered.
@@ -243,13 +280,18 @@ impl KeyService {
             let error = RequestError::new(ErrorCode::Overloaded, "too many watches wait");
             return at.clients.fail(asker.0, asker.1, error);
         }
+        let held = QUERY_BYTES + space.len() + wanted.keys.start.len() + wanted.keys.end.len();
+        let _memory = match at.clients.charge_waiting(asker.0, |account| account.try_keep(held)) {
+            Ok(memory) => memory,
+            Err(error) => return at.clients.fail(asker.0, asker.1, error),
+        };
         (wanted.from, wanted.skip) = (*next, *skip);
         let deadline = now + Duration::from_millis(wanted.wait_ms).min(WAIT_MAX);
         self.last += 1;
         self.by_deadline.insert((deadline, self.last, space.clone()));
         let new = || Polls { seen: reply.revision, waiting: BTreeMap::new() };
         let polls = self.spaces.entry(space).or_insert_with(new);
-        polls.waiting.insert(self.last, Poll { asker, wanted, deadline });
+        polls.waiting.insert(self.last, Poll { asker, wanted, deadline, _memory });
     }
 
     /// Answers the queries whose keys have changed, and those whose time is over.

@@ -8,12 +8,12 @@ use std::time::Duration;
 use loggos_base::{AccessRequest, Epoch, LogId, MemberChange, NodeId};
 use loggos_io::ConnId;
 use loggos_protocol::compaction::CompactionRequest;
-use loggos_protocol::kv::QueryRequest;
 use loggos_protocol::tier::TierRequest;
 use loggos_protocol::transaction::TransactionRequest;
 use loggos_state::TokensVersion;
 
 use super::error::RequestError;
+use super::keys::AdmittedQuery;
 use super::record_read::RecordRead;
 use super::side_effects::HeldRequest;
 use crate::wire::RequestId;
@@ -52,7 +52,7 @@ pub(super) enum AwaitingReadIndex {
     /// The members of the group and their progress.
     Describe { conn: ConnId, request: RequestId },
     /// A query of a key space.
-    Keys { conn: ConnId, request: RequestId, query: Box<QueryRequest> },
+    Keys { conn: ConnId, request: RequestId, query: Box<AdmittedQuery> },
     /// A membership change, which must be based on the newest configuration.
     Change {
         conn: ConnId,

@@ -6,7 +6,7 @@
 //!
 //! Guarantees: a connection is relayed at most once, and only to an address at which this node is
 //! connected to a member, or which its map lists. A side that sends faster than the other one reads
-//! is paused.
+//! is paused, and the queues count against the clients' memory.
 
 mod search;
 
@@ -16,13 +16,15 @@ use std::time::Duration;
 
 use loggos_base::limits::KIB;
 use loggos_base::{Epoch, IdMap, Instant, NodeId};
+use loggos_budget::{Budget, Charge};
 use loggos_io::{ConnId, Io, LookupId, Net, SendPart};
 use loggos_protocol::placement::ClusterMap;
 use loggos_protocol::{FrameEncoder, Routing, encode_hello_reply};
-use tracing::debug;
+use tracing::{debug, warn};
 
 use self::search::{Attempt, Search};
 use super::client_hello::ClientHello;
+use super::client_memory::{ClientMemory, Holding, REPLY_COPIES};
 use super::clients::Clients;
 use super::error::refusal;
 use crate::node::{Node, SendQueue};
@@ -43,6 +45,7 @@ struct Side {
     queue: SendQueue,
     is_connected: bool,
     has_paused_other: bool,
+    charge: Option<Charge>,
 }
 
 impl Side {
@@ -59,6 +62,7 @@ impl Side {
             queue: SendQueue::default(),
             is_connected,
             has_paused_other: false,
+            charge: None,
         }
     }
 }
@@ -74,9 +78,36 @@ pub(super) struct Relays {
     route_seen: Option<((Epoch, NodeId), Instant)>,
     /// The clients whose relays end at these times.
     temporary: VecDeque<(Instant, ConnId)>,
+    memory: ClientMemory,
 }
 
 impl Relays {
+    pub(super) fn set_budget(&mut self, budget: Budget) {
+        self.memory = ClientMemory::new(budget);
+    }
+
+    /// Closes the sides that have stalled and hold the most, if memory is short.
+    pub(super) fn close_stalled(&mut self, io: &mut impl Io) {
+        let sides = self.sides.iter();
+        let accounts =
+            sides.filter_map(|(conn, side)| Some((*conn, side.charge.as_ref()?.account())));
+        let stalled = self.memory.sweep(io.now(), accounts).unwrap_or_default();
+        if !stalled.is_empty() {
+            warn!(
+                count = stalled.len(),
+                "closing relays that have stalled, and hold the most of the limit `client_memory`"
+            );
+        }
+        stalled.into_iter().for_each(|conn| self.close(io, conn));
+    }
+
+    fn close(&mut self, io: &mut impl Io, conn: ConnId) {
+        if self.sides.contains_key(&conn) {
+            Net::close(io, conn);
+            self.on_closed(io, conn);
+        }
+    }
+
     /// The number of open relay connections. They count against the limit on clients.
     pub(super) fn connections(&self) -> usize {
         self.sides.len() + self.searches.len()
@@ -211,10 +242,7 @@ impl Relays {
     pub(super) fn expire_attempts(&mut self, io: &mut impl Io) {
         while let Some(&(_, conn)) = self.temporary.front().filter(|(at, _)| *at <= io.now()) {
             self.temporary.pop_front();
-            if self.sides.contains_key(&conn) {
-                Net::close(io, conn);
-                self.on_closed(io, conn);
-            }
+            self.close(io, conn);
         }
         while let Some((&conn, _)) = self.searches.iter().find(|(_, of)| of.deadline <= io.now()) {
             self.try_next(io, conn);
@@ -243,7 +271,10 @@ impl Relays {
     }
 
     #[cold]
-    pub(super) fn on_sent(&mut self, net: &mut impl Net, conn: ConnId, parts: Vec<SendPart>) {
+    pub(super) fn on_sent(&mut self, net: &mut impl Net, conn: ConnId, mut parts: Vec<SendPart>) {
+        if !self.memory.permits_spares(self.sides.len()) {
+            parts.clear();
+        }
         self.update(net, conn, |side| side.queue.on_sent(parts));
     }
 
@@ -274,7 +305,9 @@ impl Relays {
             side.queue.flush(net, conn);
         }
         let queued = side.queue.queued_bytes();
-        let is_full = queued >= QUEUED_BYTES_MAX;
+        let holding = Holding { bytes: REPLY_COPIES * queued, decoded_bytes: 0 };
+        let fits = self.memory.update(&mut side.charge, holding);
+        let is_full = !fits || queued >= self.memory.budget().ration(QUEUED_BYTES_MAX);
         match (side.other, std::mem::replace(&mut side.has_paused_other, is_full)) {
             (Some(other), false) if is_full => net.pause(other),
             (Some(other), true) if !is_full => net.resume(other),

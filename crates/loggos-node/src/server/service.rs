@@ -173,6 +173,7 @@ impl Server {
     /// The same server, whose clients share `budget` with those of other groups and ports.
     pub fn with_client_memory(mut self, budget: Budget) -> Server {
         self.reads.set_budget(&budget, self.node.identity().group_count);
+        self.relays.set_budget(budget.clone());
         self.clients.set_budget(budget);
         self
     }
@@ -448,6 +449,7 @@ impl Server {
     fn tend_memory<I: Io>(&mut self, io: &mut I) {
         if let Some(stalled) = self.clients.find_stalled(io.now()) {
             self.limit_caches();
+            self.relays.close_stalled(io);
             for conn in stalled {
                 let why = "it has stalled, and holds the most of the limit `client_memory`";
                 self.clients.reject(io, conn, why);

@@ -139,6 +139,8 @@ impl ReadService {
         conn: ConnId,
     ) {
         for key in self.followers.of_conn(conn) {
+            // A client that reads need not queue behind those that do not.
+            self.followers.starved.remove(&key);
             self.serve_follower(at, key);
         }
     }

@@ -30,7 +30,7 @@ use crate::server::backups::{RestoreLimits, largest_block};
 use crate::server::commands::{change_response, invalid_argument};
 use crate::server::error::RequestError;
 use crate::server::internal_logs::{locks_gateway_out, protect_internal_logs};
-use crate::server::keys::{check_change, check_query, respond};
+use crate::server::keys::{admit_query, check_change, respond};
 use crate::server::log_numbers::NO_LOG;
 use crate::server::read_index::AwaitingReadIndex;
 use crate::server::record_read::RecordRead;
@@ -168,7 +168,8 @@ impl Server {
             }
             Request::QueryKeys { request, level, query } => {
                 let token = self.authorizer.token_of(&self.node, principal);
-                match token.and_then(|token| check_query(&self.node, token, query)).map(Box::new) {
+                let client = (&mut self.clients, conn);
+                match token.and_then(|token| admit_query(&self.node, client, token, query)) {
                     Ok(query) => self.await_read_index(
                         io,
                         level,
@@ -585,7 +586,7 @@ impl Server {
             }
             AwaitingReadIndex::Keys { query, .. } => {
                 let (keys, mut at) = self.keys();
-                keys.serve(&mut at, io.now(), (conn, request), *query);
+                keys.serve(&mut at, io.now(), (conn, request), query.request);
             }
             AwaitingReadIndex::Read(read, wait) => {
                 let (reads, mut at) = self.reads(io);
