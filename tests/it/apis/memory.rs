@@ -1,6 +1,6 @@
 //! No client can exhaust a node's memory, on any port, and others keep working while it tries.
 
-use std::io::{BufRead, Write};
+use std::io::{BufRead, Read, Write};
 use std::net::TcpStream;
 use std::ops::RangeInclusive;
 
@@ -10,11 +10,12 @@ use loggos_client::kv::KeySpace;
 use loggos_client::{LogId, Position, ReadOptions};
 use loggos_kafka::Code;
 use loggos_kafka::wire::{Reader, Writer};
+use loggos_protocol::kv::{Encoded, EventQuery, KeyRange, Query, QueryRequest, Revision};
 use loggos_protocol::{FrameEncoder, FrameKind, GroupId, PayloadStamp};
 use serde_json::json;
 
 use super::kafka::client::{Kafka, batch, record};
-use crate::harness::http::{Gateways, open, send, try_request};
+use crate::harness::http::{Gateways, get, open, send, try_request};
 use crate::harness::{free_address, handshake, wait_for};
 
 const RECORD_BYTES: usize = 500_000;
@@ -109,6 +110,64 @@ fn native_clients_that_stop_inside_an_append_are_refused() {
 }
 
 #[test]
+fn waiting_queries_of_keys_are_limited() {
+    let node = Node::start();
+    let keys = KeyRange::prefix(vec![b'x'; 8000]);
+    let wanted =
+        EventQuery { keys, from: Revision(100), skip: 0, with_previous: false, wait_ms: 60_000 };
+    let ((mut stream, mut encoder), mut query, mut frames) = (node.connect(), vec![], vec![]);
+    QueryRequest { space: "default".to_owned(), query: Query::Events(wanted) }.put(&mut query);
+    for request in 1..=1000u64 {
+        let fields = [&request.to_le_bytes()[..], &[1]].concat();
+        encoder.encode(FrameKind::QueryKeys, GroupId(0), &fields, &query, &mut frames);
+    }
+    stream.write_all(&frames).unwrap();
+    let mut replies = [0; 1000];
+    stream.read_exact(&mut replies).unwrap();
+    assert!(String::from_utf8_lossy(&replies).contains("`client_memory`"));
+    assert!((8..16).contains(&(node.used_bytes().unwrap() >> 20)));
+}
+
+#[test]
+fn unfinished_requests_of_watch_streams_are_counted() {
+    let node = Node::start();
+    let head = "POST /etcdserverpb.Watch/Watch HTTP/1.1\r\nhost: localhost\r\n\
+                content-type: application/grpc\r\ncontent-length: 100000\r\n\r\n";
+    let begun = [head.as_bytes(), &[0], &65_000u32.to_be_bytes(), &[0; 60_000]].concat();
+    let begin = |_| {
+        let mut stream = TcpStream::connect(&node.gateways.etcd).unwrap();
+        stream.write_all(&begun).unwrap();
+        stream
+    };
+    let streams = Vec::from_iter((0..40).map(begin));
+    wait_for("they are counted", || node.used_bytes().filter(|used| *used > 40 * 120_000));
+    drop(streams);
+    wait_for("the memory returns", || node.used_bytes().filter(|used| *used < 1 << 20));
+}
+
+#[test]
+fn a_burst_over_http_is_delayed_and_a_huge_record_is_read() {
+    let node = Node::start();
+    let (http, record) = (&node.gateways.http, vec![b'x'; 15_000_000]);
+    let append = || {
+        let raw = [("content-type", "application/octet-stream")];
+        try_request(http, "POST /api/v1/logs/default/records", &raw, &record[..1_000_000]).unwrap()
+    };
+    // Together they need half as much again as the budget.
+    std::thread::scope(|threads| {
+        for _ in 0..32 {
+            threads.spawn(|| assert_eq!(append().status, 200));
+        }
+    });
+    let cluster = &node.gateways.cluster;
+    let file = cluster.dir.path().join("record");
+    std::fs::write(&file, &record).unwrap();
+    cluster.command("log create huge --record-bytes-max 16MiB").unwrap();
+    cluster.command(&format!("append --log huge --file {}", file.display())).unwrap();
+    (0..4).for_each(|_| assert!(get(http, "/api/v1/logs/huge/records/0").body == record));
+}
+
+#[test]
 fn idle_watches_are_no_stall() {
     let node = Node::start();
     let create = |number| {
@@ -187,6 +246,20 @@ fn the_partitions_of_kafka_requests_are_counted() {
     exceeds(12 << 20);
     drop((consumer, producer));
     wait_for("the memory returns", || node.used_bytes().filter(|used| *used < 1 << 20));
+}
+
+#[test]
+fn a_waiting_fetch_gives_way_to_another_that_needs_its_memory() {
+    let node = Node::start();
+    let (mut waiting, mut other) = (Kafka::connect(&node.kafka), Kafka::connect(&node.kafka));
+    waiting.create_topic("t", 1);
+    // The first fetch of so many partitions does not wait. The second would outlast `receive`.
+    (0..2).for_each(|_| fetch_repeatedly(&mut waiting, 25_000));
+    waiting.receive().unwrap();
+    wait_for("it is counted", || node.used_bytes().filter(|used| *used > 8 << 20));
+    fetch_repeatedly(&mut other, 25_000);
+    other.receive().unwrap();
+    waiting.receive().unwrap();
 }
 
 #[test]

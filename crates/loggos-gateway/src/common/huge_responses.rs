@@ -6,12 +6,12 @@ use bytes::Bytes;
 use loggos_budget::Charge;
 use loggos_client::RecordBatch;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::common::error::ApiError;
 use crate::common::expansion::ITEM_BYTES;
 use crate::common::limits::{HUGE_RESPONSES_MAX, OPERATION_TIME_MAX, READ_BYTES_MAX};
-use crate::common::memory::{RequestMemory, keep_with};
+use crate::common::memory::{ROOM_WAIT_MAX, RequestMemory, exhausted, keep_with};
 
 pub(crate) fn is_huge(bytes: usize) -> bool {
     bytes > 2 * READ_BYTES_MAX as usize
@@ -34,7 +34,7 @@ impl HugeResponses {
     }
 
     /// Calls `read`. If that returns a huge record while no permit is free, the record is dropped,
-    /// and read again once there is one.
+    /// and read again once there is one. Ordinary records are treated likewise if memory is short.
     pub(crate) async fn admit<T, F>(
         &self,
         memory: &RequestMemory,
@@ -43,19 +43,33 @@ impl HugeResponses {
     where
         F: Future<Output = Result<(T, RecordBatch), ApiError>>,
     {
-        let mut admission = None;
+        let (mut admission, mut deadline) = (None, None);
         loop {
             let (context, batch) = read().await?;
             let bytes = batch.block_bytes();
             let admitted = if is_huge(bytes) {
-                admission.or_else(|| self.try_acquire())
+                admission.take().or_else(|| self.try_acquire())
             } else {
                 Some(Admission::default())
             };
             if let Some(Admission(permit, _)) = admitted {
                 // The second copy is the rendered text.
-                let charge = memory.charge(2 * bytes + ITEM_BYTES * batch.count())?;
-                return Ok((context, batch, Admission(permit, Some(Arc::new(charge)))));
+                let held = 2 * bytes + ITEM_BYTES * batch.count();
+                let mut wait = || {
+                    let deadline = *deadline.get_or_insert_with(|| Instant::now() + ROOM_WAIT_MAX);
+                    timeout_at(deadline, memory.wait_for_any_room(held))
+                };
+                let mut charge = memory.charge(held);
+                // The node may not have released its copy yet, and another read would make one too.
+                while charge.is_err() && permit.is_some() && wait().await.is_ok() {
+                    charge = memory.charge(held);
+                }
+                if charge.is_ok() || permit.is_some() {
+                    return Ok((context, batch, Admission(permit, Some(Arc::new(charge?)))));
+                }
+                drop(batch);
+                wait().await.map_err(|_| exhausted())?;
+                continue;
             }
             drop(batch);
             let waited = timeout(OPERATION_TIME_MAX, self.clone().acquire()).await;

@@ -10,16 +10,18 @@ use axum::body::Body;
 use axum::http::{Extensions, HeaderMap};
 use bytes::Bytes;
 use loggos_budget::{Account, Budget, Charge, EXHAUSTED, Lasting};
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use crate::common::error::ApiError;
 use crate::common::limits::READ_BYTES_MAX;
-use crate::common::request::read_body;
+use crate::common::request::{content_length, read_body};
 
 /// A body is held as received, as parsed, and as encoded for the node.
 const BODY_COPIES: usize = 3;
 /// How often a stream that was refused checks whether there is memory again.
 pub(crate) const RETRY_INTERVAL: Duration = Duration::from_millis(100);
+/// How long a request waits for memory, so that a burst is delayed instead of refused.
+pub(crate) const ROOM_WAIT_MAX: Duration = Duration::from_secs(5);
 
 pub(crate) fn exhausted() -> ApiError {
     ApiError::overloaded(EXHAUSTED)
@@ -70,14 +72,27 @@ impl RequestMemory {
         *held = self.account.budget().account().charge(held.bytes());
     }
 
-    /// Reads and counts the body of a request that will be answered soon.
+    /// Reads and counts the body of a request that will be answered soon. A body of a known length
+    /// is counted in advance, or many partial ones could leave no room for any to finish.
     pub(crate) async fn read_body(
         &self,
         headers: &HeaderMap,
         body: Body,
         bytes_max: usize,
     ) -> Result<Bytes, ApiError> {
-        let body = read_body(headers, body, bytes_max, |bytes| self.hold_body(bytes)).await?;
+        let declared = content_length(headers).filter(|bytes| *bytes <= bytes_max);
+        let reserved = BODY_COPIES * declared.unwrap_or(0);
+        let reserve = async {
+            while self.hold(reserved).is_err() {
+                self.clone().wait_for_room(reserved).await;
+            }
+        };
+        timeout(ROOM_WAIT_MAX, reserve).await.map_err(|_| exhausted())?;
+        let admit = |bytes| {
+            self.account.note_progress(BODY_COPIES * bytes);
+            if declared.is_some() { Ok(()) } else { self.hold(BODY_COPIES * bytes) }
+        };
+        let body = read_body(headers, body, bytes_max, admit).await?;
         self.note_arrival();
         Ok(body)
     }
@@ -95,6 +110,14 @@ impl RequestMemory {
     /// Counts a piece of a stream until it has been sent.
     pub(crate) fn charge_piece(&self, bytes: Bytes) -> Result<Bytes, ApiError> {
         Ok(keep_with(self.charge(bytes.len())?, bytes))
+    }
+
+    /// Waits until a message of this size fits. Unlike a stream, a request cannot wait for long.
+    pub(crate) async fn wait_for_any_room(&self, bytes: usize) {
+        sleep(RETRY_INTERVAL).await;
+        while !self.account.budget().has_room(bytes) {
+            sleep(RETRY_INTERVAL).await;
+        }
     }
 
     /// Waits until a piece of this size, which has been refused, is worth another try.

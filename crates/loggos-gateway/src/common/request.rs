@@ -148,7 +148,7 @@ fn media_type(headers: &HeaderMap) -> &str {
 }
 
 /// The body size that `Content-Length` declares.
-fn content_length(headers: &HeaderMap) -> Option<usize> {
+pub(crate) fn content_length(headers: &HeaderMap) -> Option<usize> {
     headers.get(header::CONTENT_LENGTH)?.to_str().ok()?.parse().ok()
 }
 

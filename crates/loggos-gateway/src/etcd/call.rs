@@ -3,8 +3,9 @@
 //! Guarantee: a call is authenticated and holds a permit before its body is read, and a stream ends
 //! when its client disconnects or the gateway stops.
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 
+use axum::BoxError;
 use axum::body::Body;
 use axum::extract::Request;
 use axum::http::request::Parts;
@@ -13,6 +14,7 @@ use bytes::Bytes;
 use futures_util::future::OptionFuture;
 use futures_util::stream;
 use futures_util::{StreamExt, TryStreamExt};
+use loggos_budget::Lasting;
 use loggos_client::Secret;
 use loggos_client::kv::{DEFAULT_SPACE, KeySpace};
 use serde_json::Value;
@@ -53,6 +55,36 @@ enum Class {
     /// Streams, and calls that wait.
     LongLived,
     Renewals,
+}
+
+/// Counts a stream's two buffers, which stay as large as the most that they have held.
+struct StreamBuffers {
+    memory: RequestMemory,
+    kept: Vec<Lasting>,
+    size: usize,
+    /// The bytes that have arrived since the last complete message.
+    unframed: usize,
+}
+
+impl StreamBuffers {
+    fn on_chunk(&mut self, bytes: usize) -> Result<(), EtcdError> {
+        self.unframed += bytes;
+        self.grow_to(self.unframed)
+    }
+
+    fn on_message(&mut self, bytes: usize) -> Result<(), EtcdError> {
+        self.unframed = 0;
+        self.grow_to(bytes)
+    }
+
+    fn grow_to(&mut self, bytes: usize) -> Result<(), EtcdError> {
+        let size = bytes.next_power_of_two();
+        if size > self.size {
+            self.kept.push(self.memory.keep(2 * (size - self.size))?);
+            self.size = size;
+        }
+        Ok(())
+    }
 }
 
 /// A request whose method is known.
@@ -150,21 +182,27 @@ impl Call {
         self.read_one(SHORT_BYTES_MAX).await
     }
 
-    /// The requests of a gRPC stream. Its two buffers stay as large as its largest request.
+    /// The requests of a gRPC stream.
     fn read_all(&mut self, class: Class) -> Result<Messages<Bytes>, EtcdError> {
         let (memory, body) = (self.memory(), std::mem::take(&mut self.body));
         if class == Class::Renewals {
             return Ok(self.unframe(body, SHORT_BYTES_MAX).err_into().boxed());
         }
-        let (mut kept, mut largest) = (vec![memory.keep(CALL_BYTES)?], 0);
+        let kept = vec![memory.keep(CALL_BYTES)?];
+        let buffers = Arc::new(Mutex::new(StreamBuffers { memory, kept, size: 0, unframed: 0 }));
+        let of_body = buffers.clone();
+        let receive = move |chunk: Result<Bytes, axum::Error>| -> Result<Bytes, BoxError> {
+            let chunk = chunk.map_err(axum::Error::into_inner)?;
+            let mut buffers = of_body.lock().unwrap_or_else(PoisonError::into_inner);
+            buffers.on_chunk(chunk.len()).map_err(Status::from)?;
+            Ok(chunk)
+        };
         let count = move |message: Result<Bytes, Status>| {
             let message = message?;
-            let size = message.len().next_power_of_two();
-            if size > largest {
-                kept.push(memory.keep(2 * (size - std::mem::replace(&mut largest, size)))?);
-            }
+            buffers.lock().unwrap_or_else(PoisonError::into_inner).on_message(message.len())?;
             Ok(message)
         };
+        let body = Body::from_stream(body.into_data_stream().map(receive));
         Ok(self.unframe(body, JSON_BYTES_MAX).map(count).boxed())
     }
 

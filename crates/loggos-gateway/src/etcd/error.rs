@@ -94,7 +94,10 @@ impl From<ApiError> for EtcdError {
             StatusCode::SERVICE_UNAVAILABLE if error.message.contains("`key_memory`") => {
                 (Code::ResourceExhausted, NO_SPACE)
             }
-            // The change may have taken effect.
+            // In both cases, the change may have taken effect.
+            StatusCode::GATEWAY_TIMEOUT if error.message.contains("`client_memory`") => {
+                (Code::Unavailable, &*error.message)
+            }
             StatusCode::GATEWAY_TIMEOUT => (Code::Unavailable, "etcdserver: request timed out"),
             // Avoid etcd's "no leader" message, which makes its client end all watches.
             StatusCode::SERVICE_UNAVAILABLE => (Code::Unavailable, &*error.message),

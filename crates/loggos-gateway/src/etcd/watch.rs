@@ -14,8 +14,7 @@ use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::stream::{self, BoxStream};
-use futures_util::{StreamExt, TryStreamExt};
+use futures_util::{FutureExt, StreamExt, TryStreamExt, stream};
 use loggos_budget::{Charge, EXHAUSTED};
 use loggos_client::kv::{self, KvError, Rejection, Replied, Revision, SpaceStatus};
 use loggos_protocol::kv::KEY_BYTES_MAX;
@@ -40,17 +39,17 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 const NO_WATCH: WatchId = -1;
 /// Requests that arrive together share one query for the current revision, up to this many.
 const REQUESTS_PER_QUERY_MAX: usize = 128;
+/// No further request joins a query once its requests take this much memory.
+const QUERY_BYTES_MAX: usize = 64 * 1024;
 /// The memory of a watch besides its keys, which the stream, the inbox and the index each hold.
 const WATCH_BYTES: usize = 512;
 const KEY_COPIES: usize = 3;
-
-type Requests = Vec<Result<WatchRequest, EtcdError>>;
 
 /// One stream, with its watches.
 struct Watches {
     at: Context,
     /// `None` once the client has closed its side.
-    requests: Option<BoxStream<'static, Requests>>,
+    requests: Option<Messages<WatchRequest>>,
     watchers: HashMap<WatchId, Watcher>,
     next_id: WatchId,
     /// Counts the stream's watch permits, so that one stream cannot take them all.
@@ -90,7 +89,7 @@ impl Watches {
             delivered: account.charge(0),
             unread: account.charge(0),
             at,
-            requests: Some(requests.ready_chunks(REQUESTS_PER_QUERY_MAX).boxed()),
+            requests: Some(requests.fuse().boxed()),
             watchers: HashMap::new(),
             next_id: 0,
             holder: Arc::new(()),
@@ -138,9 +137,9 @@ impl Watches {
     async fn wait(&mut self) -> Result<(), EtcdError> {
         let is_open = self.requests.is_some();
         tokio::select! {
-            requests = async { self.requests.as_mut()?.next().await }, if is_open => {
-                match requests {
-                    Some(requests) => self.on_requests(requests).await?,
+            request = async { self.requests.as_mut()?.next().await }, if is_open => {
+                match request {
+                    Some(first) => self.on_requests(first?).await?,
                     None => self.requests = None,
                 }
             }
@@ -157,10 +156,20 @@ impl Watches {
 
     // ---- requests ---------------------------------------------------------------------------
 
-    async fn on_requests(&mut self, requests: Requests) -> Result<(), EtcdError> {
+    /// Handles a request, and those that have arrived with it.
+    async fn on_requests(&mut self, first: WatchRequest) -> Result<(), EtcdError> {
+        // A filter takes one byte when it is encoded, and four afterwards.
+        let bytes_of = |request: &WatchRequest| size_of_val(request) + 4 * request.encoded_len();
+        let (mut bytes, mut requests) = (bytes_of(&first), vec![first]);
+        while requests.len() < REQUESTS_PER_QUERY_MAX
+            && bytes < QUERY_BYTES_MAX
+            && let Some(next) = self.requests.as_mut().and_then(|all| all.next().now_or_never()?)
+        {
+            bytes += bytes_of(requests.push_mut(next?));
+        }
+        let _memory = self.at.caller.memory.charge(bytes)?;
         let now = self.at.latest_status().await?;
         for request in requests {
-            let request = request?;
             if let Some(create) = request.create_request {
                 if let Err(why) = self.create(create, &now) {
                     self.queued.push_back(WatchResponse {

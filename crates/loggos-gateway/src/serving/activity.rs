@@ -11,12 +11,22 @@ use axum::body::Body;
 use axum::response::Response;
 use bytes::Bytes;
 use http_body::{Body as HttpBody, Frame, SizeHint};
-use loggos_budget::{Account, Charge};
-use tokio::time::{Instant, sleep};
+use loggos_budget::{ALLOWANCE_BYTES, Account, Charge};
+use tokio::sync::Notify;
+use tokio::time::{Instant, timeout};
 
 use crate::common::body::Permit;
 use crate::common::limits::{CHUNK_BYTES, IDLE_TIME_MAX, WRITE_STALL_MAX};
 use crate::common::memory::keep_with;
+
+/// What the HTTP library holds for a request until its response has been sent.
+const REQUEST_BYTES: usize = 2048;
+/// The part of that which stays allocated, in tables that never shrink.
+const TABLE_ROW_BYTES: usize = 1280;
+/// A connection may always have this many open requests.
+const REQUESTS_ALLOWED: usize = ALLOWANCE_BYTES / REQUEST_BYTES;
+/// A connection is closed once this many of its requests are being refused at the same time.
+const REFUSALS_MAX: usize = 16;
 
 /// A marker for one stall-check interval. Output that waits for the client holds a clone, so a
 /// clone that outlives the following interval reveals a stall.
@@ -29,21 +39,41 @@ pub(crate) struct MayStall;
 #[derive(Debug)]
 struct State {
     requests: usize,
+    requests_peak: usize,
+    refusals: usize,
+    /// The unused rows of the HTTP library's tables. Only closing the connection frees them.
+    tables: Charge,
     used_at: Instant,
     period: Period,
+}
+
+impl State {
+    fn set_requests(&mut self, requests: usize) {
+        (self.requests, self.requests_peak) = (requests, requests.max(self.requests_peak));
+        let unused = (self.requests_peak - requests).saturating_sub(REQUESTS_ALLOWED);
+        self.tables.resize(unused * TABLE_ROW_BYTES);
+    }
 }
 
 /// The requests of one connection.
 #[derive(Clone, Debug)]
 pub(crate) struct Activity {
     state: Arc<Mutex<State>>,
+    overrun: Arc<Notify>,
     pub(crate) account: Account,
 }
 
 impl Activity {
     pub(crate) fn new(account: Account) -> Activity {
-        let state = State { requests: 0, used_at: Instant::now(), period: Period::default() };
-        Activity { state: Arc::new(Mutex::new(state)), account }
+        let state = State {
+            requests: 0,
+            requests_peak: 0,
+            refusals: 0,
+            tables: account.charge(0),
+            used_at: Instant::now(),
+            period: Period::default(),
+        };
+        Activity { state: Arc::new(Mutex::new(state)), overrun: Arc::default(), account }
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -57,15 +87,23 @@ impl Activity {
     }
 
     pub(crate) fn begin_request(&self) -> OpenRequest {
-        self.state().requests += 1;
-        OpenRequest { activity: self.clone(), _permit: None, may_stall: false }
+        let (mut state, budget) = (self.state(), self.account.budget());
+        let requests = state.requests + 1;
+        let is_refused = requests > REQUESTS_ALLOWED && !budget.has_room(REQUEST_BYTES);
+        state.set_requests(requests);
+        state.refusals += usize::from(is_refused);
+        if state.refusals >= REFUSALS_MAX {
+            self.overrun.notify_one();
+        }
+        let (activity, handling) = (self.clone(), Some(budget.account().charge(REQUEST_BYTES)));
+        OpenRequest { activity, is_refused, handling, _permit: None, may_stall: false }
     }
 
-    /// Resolves when the idle timeout expires, or a response has gone unread for a whole period.
+    /// Resolves when the idle timeout expires, a response has gone unread for a whole period, or a
+    /// burst of requests has found no memory.
     pub(crate) async fn stalled(&self) {
         let mut before = Weak::new();
-        loop {
-            sleep(WRITE_STALL_MAX).await;
+        while timeout(WRITE_STALL_MAX, self.overrun.notified()).await.is_err() {
             let is_idle = self.idle_since().is_some_and(|since| since.elapsed() >= IDLE_TIME_MAX);
             if is_idle || before.strong_count() > 0 {
                 return;
@@ -78,6 +116,10 @@ impl Activity {
 /// Keeps a request counted as open until the HTTP library has sent its whole response.
 pub(crate) struct OpenRequest {
     activity: Activity,
+    /// Whether there is no memory even for an error response, which would also be held.
+    pub(crate) is_refused: bool,
+    /// Not in the connection's account, because waiting for the cluster is no stall.
+    handling: Option<Charge>,
     _permit: Option<Permit>,
     may_stall: bool,
 }
@@ -86,7 +128,9 @@ impl OpenRequest {
     pub(crate) fn respond(mut self, mut response: Response) -> Response<WatchedBody> {
         self._permit = response.extensions_mut().remove();
         self.may_stall = response.extensions().get::<MayStall>().is_some();
-        let unpolled = self.activity.account.charge(response.size_hint().lower() as usize);
+        self.handling = None;
+        let body_bytes = response.size_hint().lower() as usize;
+        let unpolled = self.activity.account.charge(REQUEST_BYTES + body_bytes);
         let (waiting, request) = (Some(self.period()), Arc::new(self));
         response.map(|body| WatchedBody { body, rest: Bytes::new(), request, waiting, unpolled })
     }
@@ -99,7 +143,10 @@ impl OpenRequest {
 impl Drop for OpenRequest {
     fn drop(&mut self) {
         let mut state = self.activity.state();
-        (state.requests, state.used_at) = (state.requests - 1, Instant::now());
+        let requests = state.requests - 1;
+        state.set_requests(requests);
+        state.refusals -= usize::from(self.is_refused);
+        state.used_at = Instant::now();
     }
 }
 
@@ -124,10 +171,11 @@ impl HttpBody for WatchedBody {
     ) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
         self.waiting = None;
         if self.rest.is_empty() {
+            self.unpolled.resize(0);
             match ready!(Pin::new(&mut self.body).poll_frame(context)?).map(Frame::into_data) {
                 Some(Ok(data)) => {
-                    self.unpolled.resize(0);
-                    self.rest = keep_with(self.unpolled.account().charge(data.len()), data);
+                    let unsent = self.unpolled.account().charge(REQUEST_BYTES + data.len());
+                    self.rest = keep_with(unsent, data);
                 }
                 other => return Poll::Ready(other.and_then(Result::err).map(Ok)),
             }
@@ -157,7 +205,6 @@ mod tests {
     use futures_util::FutureExt;
     use loggos_budget::Budget;
     use tokio::sync::Semaphore;
-    use tokio::time::timeout;
 
     use super::*;
     use crate::common::body::session_response;
@@ -182,6 +229,23 @@ mod tests {
         assert!(stalls().await && permits.available_permits() == 0, "its last piece is not taken");
         drop(piece);
         assert!(activity.idle_since().is_some() && permits.available_permits() == 1);
+    }
+
+    #[tokio::test]
+    async fn a_burst_of_requests_is_counted_until_its_connection_is_closed() {
+        let budget = Budget::of_process(0);
+        let (greedy, modest) = (Activity::new(budget.account()), Activity::new(budget.account()));
+        let admitted = || Some(greedy.begin_request()).filter(|request| !request.is_refused);
+        let respond = |request: OpenRequest| request.respond(Response::new("x".into()));
+        let unread = Vec::from_iter(std::iter::from_fn(admitted).map(respond).take(100_000));
+        assert!(unread.len() <= budget.bytes_max() / REQUEST_BYTES, "{}", unread.len());
+        assert!(!modest.begin_request().is_refused && greedy.stalled().now_or_never().is_none());
+        let refused = [(); REFUSALS_MAX].map(|()| greedy.begin_request());
+        assert!(greedy.stalled().now_or_never().is_some());
+        drop((unread, refused));
+        assert!(budget.is_half_used());
+        drop(greedy);
+        assert_eq!(budget.used_bytes(), 0);
     }
 
     #[tokio::test]

@@ -13,7 +13,7 @@ use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
 use hyper_util::server::graceful::GracefulShutdown;
 use hyper_util::service::TowerToHyperService;
-use loggos_budget::{Budget, SWEEP_INTERVAL};
+use loggos_budget::{Budget, EXHAUSTED, SWEEP_INTERVAL};
 use loggos_client::Compression;
 use loggos_gateway_common::pauses::ProcessPauses;
 use tokio::net::TcpStream;
@@ -341,10 +341,15 @@ fn serve_connection(
             let settled_at = if request.method().is_safe() { None } else { pauses.settled_at() };
             let response = router.call(RequestBody::wrap(request, pauses.clone()));
             async move {
+                if open.is_refused {
+                    // The HTTP library resets the stream.
+                    return Err(EXHAUSTED);
+                }
                 if let Some(at) = settled_at.filter(|at| Instant::now() < *at) {
                     sleep_until(at).await;
                 }
-                response.await.map(|response| open.respond(response))
+                let Ok(response) = response.await;
+                Ok(open.respond(response))
             }
         });
         let socket = TokioIo::new(Watched::new(socket, app.options.api));
