@@ -110,6 +110,8 @@ pub(crate) struct ServeOptions {
     pub priority: Option<u8>,
     /// The value for `LogOptions::verify_at_start`.
     pub verify_at_start: bool,
+    /// The value for `NodeOptions::discards_damaged`.
+    pub discards_damaged: bool,
     /// The value for `LogOptions::scrub_interval`.
     pub scrub_interval: Option<Duration>,
     /// The total bytes that all groups preallocate while idle. `None` means
@@ -321,6 +323,7 @@ mod tests {
             clock_drift_ppm: 1000,
             priority: None,
             verify_at_start: false,
+            discards_damaged: false,
             scrub_interval: None,
             preallocate_bytes: None,
             held_bytes: 0,

@@ -238,9 +238,9 @@ impl Log {
         recovery::replay::identify_value(storage, &mut self.shared, self.reader.footers_mut(), slot)
     }
 
-    /// Called when the replay hits `damage` on the only survivor of `loggos recover`. The node
-    /// continues as if its log had been truncated there. Returns the truncation record once it is
-    /// durable.
+    /// Called when the replay hits `damage` that no survivor of `loggos recover` can repair. The
+    /// node continues as if its log had been truncated there. Returns the truncation record once it
+    /// is durable.
     ///
     /// No entry is removed, because peers may have lost their copies too. Any new entry for those
     /// slots holds the chosen value, since the node's promise is not below the ballot of any entry.

@@ -247,6 +247,10 @@ pub(crate) struct ServeArgs {
     /// Verify every log entry before serving, instead of in the background afterwards
     #[arg(long)]
     pub verify_at_start: bool,
+    /// After `recover`: if no other survivor can repair a damaged entry, use this to discard the
+    /// node's records from that entry on
+    #[arg(long)]
+    pub discard_damaged: bool,
     /// Verify full segments, checkpoints and the promise file in the background, once in this many
     /// days (0.5 is twice a day). 0 makes a single pass over the data that was not read at startup
     #[arg(long, value_name = "DAYS", default_value_t = SCRUB_DAYS_DEFAULT,
@@ -345,6 +349,7 @@ impl ServeArgs {
             clock_jump_hold: Duration::from_secs(self.clock_jump_hold),
             priority: self.priority,
             verify_at_start: self.verify_at_start,
+            discards_damaged: self.discard_damaged,
             scrub_interval: (self.scrub_days > 0.0)
                 .then(|| Duration::from_hours(24).mul_f64(self.scrub_days)),
             preallocate_bytes: self.preallocate_bytes,

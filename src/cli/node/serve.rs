@@ -379,6 +379,7 @@ impl Host for Process {
         node.spreads_leaders &= options.priority.is_none();
         node.clock_jump_hold = options.clock_jump_hold;
         node.etcd_url = options.etcd_advertised.as_ref().map(|at| format!("{scheme}://{at}"));
+        node.discards_damaged = options.discards_damaged;
         node.log.verify_at_start = options.verify_at_start;
         node.log.scrub_interval = options.scrub_interval;
         node.log.reads.scan_bytes_per_s = options.scan_bytes_per_s;

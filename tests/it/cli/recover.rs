@@ -77,16 +77,19 @@ fn survivors_repair_each_other() {
 }
 
 #[test]
-fn damage_in_the_same_slot_waits_until_one_survivor_is_chosen() {
+fn damage_that_no_survivor_can_repair_is_discarded_only_on_request() {
     let mut cluster = damaged_survivors([2, 2]);
-    wait_for("status says why", || {
-        cluster.command("status").unwrap_or_else(|why| why).contains("votes-lost").then_some(())
-    });
+    (0..2).for_each(|index| cluster.nodes[index].wait_for_log("--discard-damaged"));
+    cluster.command("tail --timeout 3").expect_err("nobody leads");
     (0..2).for_each(|index| cluster.kill_node(index));
-    recover(&cluster, 0, "--abandon-members 2,3").expect("it fits");
-    cluster.start_node(0);
-    append(&cluster, 2..3);
-    check_records(&cluster, 0, 0..3);
+    (0..2).for_each(|index| cluster.start_node_with(index, &["--discard-damaged"]));
+    append(&cluster, 2..4);
+    cluster.wait_until_equal();
+    (0..2).for_each(|index| cluster.kill_node(index));
+    (0..2).for_each(|index| cluster.start_node(index));
+    append(&cluster, 4..5);
+    cluster.wait_until_equal();
+    (0..2).for_each(|index| check_records(&cluster, index, 0..5));
 }
 
 #[test]

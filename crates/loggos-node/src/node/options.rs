@@ -74,6 +74,9 @@ pub struct NodeOptions {
     pub compaction_round_bytes: usize,
     /// How long a forward jump of the clocks must persist before retention by age follows it.
     pub clock_jump_hold: Duration,
+    /// Whether a survivor of `loggos recover` truncates its log at a damaged entry of a chosen
+    /// slot, instead of waiting for another survivor to send it.
+    pub discards_damaged: bool,
     /// Where the process serves the etcd API. The node only reports it in its status.
     pub etcd_url: Option<String>,
     /// The bounds of the queues towards clients and peers.
@@ -114,6 +117,7 @@ impl NodeOptions {
             compaction_slack_bytes: COMPACTION_SLACK_BYTES,
             compaction_round_bytes: COMPACTION_ROUND_BYTES,
             clock_jump_hold: CLOCK_JUMP_HOLD,
+            discards_damaged: false,
             etcd_url: None,
             limits: NodeLimits::default(),
             audit: false,

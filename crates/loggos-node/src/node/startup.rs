@@ -38,10 +38,9 @@ pub(super) fn open_log<I: Storage>(
     let mut applier = Applier::new(options);
     let mut restore = |slot: Slot, state: &[u8]| applier.restore(slot, state);
     let decision = &options.paxos.abandonment;
-    let is_only_survivor =
-        decision.concerns(&options.identity.member_ids()) && decision.survivors.len() == 1;
-    let log_options =
-        LogOptions { peers_have_chosen_slots: !is_only_survivor, ..options.log.clone() };
+    let has_abandoned = decision.concerns(&options.identity.member_ids());
+    let discards = has_abandoned && (decision.survivors.len() == 1 || options.discards_damaged);
+    let log_options = LogOptions { peers_have_chosen_slots: !discards, ..options.log.clone() };
     let (mut log, mut recovered) =
         Log::open_from(io, &options.folder(), log_options, &mut restore)?;
     log.set_record_parser(loggos_state::visit_blocks);
@@ -72,10 +71,19 @@ pub(super) fn open_log<I: Storage>(
                 && !options.log.has_only_learners
                 && damage.slot == Some(applied.next().0) =>
         {
-            if is_only_survivor {
+            // After an earlier start has discarded these slots, new values may have been chosen.
+            let has_discarded = recovered.truncation.as_ref().map(|record| record.kind)
+                == Some(TruncationKind::Damaged);
+            if discards || (has_abandoned && has_discarded) {
                 recovered.truncation = Some(log.end_replay_at(io, &damage)?);
             } else {
                 warn!(%damage, "a chosen slot is damaged: no vote until a peer has sent it");
+                if has_abandoned {
+                    warn!(
+                        "if no survivor has that slot, restart this node with --discard-damaged, \
+                         which discards its records from that slot on"
+                    );
+                }
                 let damaged = (applied.next(), log.identify_value(io, applied.next()));
                 unreplayed = Some(Unreplayed { through: recovered.chosen, damaged });
             }
