@@ -248,8 +248,9 @@ fn disk_obstacle(group: &GroupStatus) -> Option<&'static str> {
     let blocks = |node: &&NodeStatus| {
         (node.disk_full && Some(node.node) == group.leader) || able.len() < node.accept_quorum
     };
-    let has_stalled = blocked.iter().any(|node| is_stalled(node));
-    blocked.iter().any(blocks).then_some(if has_stalled { "hang" } else { "are full" })
+    let working = able.len() + blocked.iter().filter(|node| !is_stalled(node)).count();
+    let blocking = blocked.into_iter().find(blocks)?;
+    Some(if working < blocking.accept_quorum { "hang" } else { "are full" })
 }
 
 pub(super) fn is_stalled(node: &NodeStatus) -> bool {
