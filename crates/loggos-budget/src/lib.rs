@@ -38,6 +38,7 @@ pub const ORDINARY_BYTES_MAX: usize = 4 << 20;
 const SMALL_BYTES_MAX: usize = 256 * 1024;
 /// After this many sweeps without any progress, a connection has long been silent.
 const SILENT_SWEEPS: u32 = 10;
+const TIGHT_SILENT_SWEEPS: u32 = 2;
 
 /// The smallest budget. It fits the largest record twice.
 const BYTES_MIN: usize = 32 << 20;
@@ -157,7 +158,7 @@ impl Budget {
 
     /// Selects the connections to close: those that have kept the most bytes since the previous
     /// call, until the budget would no longer be tight. Silent ones are selected down to one
-    /// half: at once if the budget is tight, or new clients that stall would keep it so, and
+    /// half: soon if the budget is tight, or new clients that stall would keep it so, and
     /// otherwise after a long time, or large messages might never fit. Each port calls this for its
     /// own connections.
     pub fn stalled<'a, T>(&self, connections: impl Iterator<Item = (T, &'a Account)>) -> Vec<T> {
@@ -168,7 +169,7 @@ impl Budget {
         );
         stalled.sort_by_key(|(_, (bytes, _))| Reverse(*bytes));
         let mut used = self.used_bytes();
-        let sweeps_min = if self.is_tight() { 1 } else { SILENT_SWEEPS };
+        let sweeps_min = if self.is_tight() { TIGHT_SILENT_SWEEPS } else { SILENT_SWEEPS };
         let select = |(connection, (bytes, silent_sweeps))| {
             let is_silent = silent_sweeps >= sweeps_min;
             let is_needed = used > if is_silent { self.bytes_max / 2 } else { self.tight_bytes() };
@@ -236,7 +237,8 @@ impl Account {
         self.0.progress.fetch_add(bytes, Relaxed);
     }
 
-    fn is_allowed(&self, more: usize) -> bool {
+    /// Whether this many more bytes are within the connection's allowance.
+    pub fn is_allowed(&self, more: usize) -> bool {
         self.0.held.load(Relaxed) + more <= ALLOWANCE_BYTES
     }
 
@@ -358,7 +360,6 @@ mod tests {
         let mut held = [0, 1, 2, 3].map(|at| accounts[at].charge([5, 50, 15, 25][at] * MIB));
         assert_eq!(stalled(), [], "nobody has held memory for a whole interval");
         held[1] = accounts[1].charge(60 * MIB);
-        [0, 2, 3].into_iter().for_each(|at| accounts[at].note_progress(1));
         assert_eq!(stalled(), [3, 2]);
         held[1].resize(30 * MIB);
         assert_eq!(stalled(), [], "there is room");
@@ -370,7 +371,7 @@ mod tests {
         let accounts = [(); 8].map(|()| budget.account());
         let _held = accounts.each_ref().map(|account| account.charge(10 * MIB));
         let sweep = || budget.stalled(accounts.iter().enumerate()).len();
-        assert_eq!([sweep(), sweep()], [0, 3]);
+        assert_eq!([sweep(), sweep(), sweep()], [0, 1, 3]);
     }
 
     #[test]

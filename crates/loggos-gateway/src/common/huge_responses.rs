@@ -6,12 +6,12 @@ use bytes::Bytes;
 use loggos_budget::Charge;
 use loggos_client::RecordBatch;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::time::{Instant, timeout};
 
 use crate::common::error::ApiError;
 use crate::common::expansion::ITEM_BYTES;
 use crate::common::limits::{HUGE_RESPONSES_MAX, OPERATION_TIME_MAX, READ_BYTES_MAX};
-use crate::common::memory::{ROOM_WAIT_MAX, RequestMemory, exhausted, keep_with};
+use crate::common::memory::{ROOM_WAIT_MAX, RequestMemory, keep_with};
 
 pub(crate) fn is_huge(bytes: usize) -> bool {
     bytes > 2 * READ_BYTES_MAX as usize
@@ -57,7 +57,7 @@ impl HugeResponses {
                 let held = 2 * bytes + ITEM_BYTES * batch.count();
                 let mut wait = || {
                     let deadline = *deadline.get_or_insert_with(|| Instant::now() + ROOM_WAIT_MAX);
-                    timeout_at(deadline, memory.wait_for_any_room(held))
+                    memory.wait_until(deadline, held)
                 };
                 let mut charge = memory.charge(held);
                 // The node may not have released its copy yet, and another read would make one too.
@@ -68,7 +68,7 @@ impl HugeResponses {
                     return Ok((context, batch, Admission(permit, Some(Arc::new(charge?)))));
                 }
                 drop(batch);
-                wait().await.map_err(|_| exhausted())?;
+                wait().await?;
                 continue;
             }
             drop(batch);

@@ -10,7 +10,8 @@ use axum::body::Body;
 use axum::http::{Extensions, HeaderMap};
 use bytes::Bytes;
 use loggos_budget::{Account, Budget, Charge, EXHAUSTED, Lasting};
-use tokio::time::{sleep, timeout};
+use tokio::sync::Semaphore;
+use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::common::error::ApiError;
 use crate::common::limits::READ_BYTES_MAX;
@@ -22,6 +23,8 @@ const BODY_COPIES: usize = 3;
 pub(crate) const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 /// How long a request waits for memory, so that a burst is delayed instead of refused.
 pub(crate) const ROOM_WAIT_MAX: Duration = Duration::from_secs(5);
+/// A waiting request keeps its permit, so most permits must stay free for small requests.
+static WAITERS: Semaphore = Semaphore::const_new(128);
 
 pub(crate) fn exhausted() -> ApiError {
     ApiError::overloaded(EXHAUSTED)
@@ -32,11 +35,17 @@ pub(crate) fn exhausted() -> ApiError {
 pub(crate) struct RequestMemory {
     account: Account,
     held: Arc<Mutex<Charge>>,
+    /// Whether an unread body would hold up the connection's other requests, as in HTTP/2.
+    pub(crate) shares_window: bool,
 }
 
 impl RequestMemory {
     pub(crate) fn new(account: &Account) -> RequestMemory {
-        RequestMemory { account: account.clone(), held: Arc::new(Mutex::new(account.charge(0))) }
+        RequestMemory {
+            account: account.clone(),
+            held: Arc::new(Mutex::new(account.charge(0))),
+            shares_window: false,
+        }
     }
 
     /// The memory that the server has attached to a request.
@@ -82,12 +91,13 @@ impl RequestMemory {
     ) -> Result<Bytes, ApiError> {
         let declared = content_length(headers).filter(|bytes| *bytes <= bytes_max);
         let reserved = BODY_COPIES * declared.unwrap_or(0);
-        let reserve = async {
-            while self.hold(reserved).is_err() {
-                self.clone().wait_for_room(reserved).await;
+        let deadline = Instant::now() + ROOM_WAIT_MAX;
+        while let Err(error) = self.hold(reserved) {
+            if self.shares_window {
+                return Err(error);
             }
-        };
-        timeout(ROOM_WAIT_MAX, reserve).await.map_err(|_| exhausted())?;
+            self.wait_until(deadline, reserved).await?;
+        }
         let admit = |bytes| {
             self.account.note_progress(BODY_COPIES * bytes);
             if declared.is_some() { Ok(()) } else { self.hold(BODY_COPIES * bytes) }
@@ -112,12 +122,16 @@ impl RequestMemory {
         Ok(keep_with(self.charge(bytes.len())?, bytes))
     }
 
-    /// Waits until a message of this size fits. Unlike a stream, a request cannot wait for long.
-    pub(crate) async fn wait_for_any_room(&self, bytes: usize) {
-        sleep(RETRY_INTERVAL).await;
-        while !self.account.budget().has_room(bytes) {
+    /// Waits until a request that has been refused this many bytes is worth another try.
+    pub(crate) async fn wait_until(&self, deadline: Instant, bytes: usize) -> Result<(), ApiError> {
+        let _place = WAITERS.try_acquire().map_err(|_| exhausted())?;
+        let room = async {
             sleep(RETRY_INTERVAL).await;
-        }
+            while !self.account.budget().has_room(bytes) {
+                sleep(RETRY_INTERVAL).await;
+            }
+        };
+        timeout_at(deadline, room).await.map_err(|_| exhausted())
     }
 
     /// Waits until a piece of this size, which has been refused, is worth another try.

@@ -311,7 +311,14 @@ impl Call {
                     let decoded = value.ok().and_then(|value| Q::from_json(&value, &[]));
                     decoded.ok_or_else(|| EtcdError::invalid("the body must contain only requests"))
                 };
-                stream::iter(values.map(message).collect::<Result<Vec<Q>, _>>()?).map(Ok).boxed()
+                let requests = values.map(message).collect::<Result<Vec<Q>, _>>()?;
+                let memory = self.memory().keep(size_of_val(&requests[..]));
+                let memory = memory.map_err(|error| EtcdError::from(error).of_stream())?;
+                let with_memory = move |request| {
+                    let _memory = &memory;
+                    Ok(request)
+                };
+                stream::iter(requests.into_boxed_slice()).map(with_memory).boxed()
             }
         };
         let responses = method(context, requests).map_ok(move |response| format.encode(&response));

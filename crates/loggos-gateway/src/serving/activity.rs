@@ -8,12 +8,14 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::task::{Context, Poll, ready};
 
 use axum::body::Body;
+use axum::http::HeaderMap;
 use axum::response::Response;
 use bytes::Bytes;
 use http_body::{Body as HttpBody, Frame, SizeHint};
 use loggos_budget::{ALLOWANCE_BYTES, Account, Charge};
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout};
+use tracing::warn;
 
 use crate::common::body::Permit;
 use crate::common::limits::{CHUNK_BYTES, IDLE_TIME_MAX, WRITE_STALL_MAX};
@@ -23,8 +25,8 @@ use crate::common::memory::keep_with;
 const REQUEST_BYTES: usize = 2048;
 /// The part of that which stays allocated, in tables that never shrink.
 const TABLE_ROW_BYTES: usize = 1280;
-/// A connection may always have this many open requests.
-const REQUESTS_ALLOWED: usize = ALLOWANCE_BYTES / REQUEST_BYTES;
+/// The memory of a decoded header, without its name and value.
+const HEADER_BYTES: usize = 80;
 /// A connection is closed once this many of its requests are being refused at the same time.
 const REFUSALS_MAX: usize = 16;
 
@@ -41,8 +43,13 @@ struct State {
     requests: usize,
     requests_peak: usize,
     refusals: usize,
-    /// The unused rows of the HTTP library's tables. Only closing the connection frees them.
+    /// The memory of the requests that have no response yet.
+    unanswered_bytes: usize,
+    /// The unused rows of the HTTP library's tables. Only closing the connection frees them. They
+    /// are no sign of a stall, so they have an account of their own.
     tables: Charge,
+    /// The responses without a body that the socket has yet to take.
+    unflushed: Charge,
     used_at: Instant,
     period: Period,
 }
@@ -50,8 +57,8 @@ struct State {
 impl State {
     fn set_requests(&mut self, requests: usize) {
         (self.requests, self.requests_peak) = (requests, requests.max(self.requests_peak));
-        let unused = (self.requests_peak - requests).saturating_sub(REQUESTS_ALLOWED);
-        self.tables.resize(unused * TABLE_ROW_BYTES);
+        let unused_bytes = (self.requests_peak - requests) * TABLE_ROW_BYTES;
+        self.tables.resize(unused_bytes.saturating_sub(ALLOWANCE_BYTES));
     }
 }
 
@@ -69,7 +76,9 @@ impl Activity {
             requests: 0,
             requests_peak: 0,
             refusals: 0,
-            tables: account.charge(0),
+            unanswered_bytes: 0,
+            tables: account.budget().account().charge(0),
+            unflushed: account.charge(0),
             used_at: Instant::now(),
             period: Period::default(),
         };
@@ -86,24 +95,39 @@ impl Activity {
         (state.requests == 0).then_some(state.used_at)
     }
 
-    pub(crate) fn begin_request(&self) -> OpenRequest {
+    pub(crate) fn table_bytes(&self) -> usize {
+        self.state().tables.bytes()
+    }
+
+    pub(crate) fn on_flushed(&self) {
+        self.state().unflushed.resize(0);
+    }
+
+    pub(crate) fn begin_request(&self, headers: &HeaderMap) -> OpenRequest {
+        let lines = headers.iter().map(|(name, value)| name.as_str().len() + value.len());
+        let bytes = REQUEST_BYTES + HEADER_BYTES * headers.len() + lines.sum::<usize>();
         let (mut state, budget) = (self.state(), self.account.budget());
         let requests = state.requests + 1;
-        let is_refused = requests > REQUESTS_ALLOWED && !budget.has_room(REQUEST_BYTES);
         state.set_requests(requests);
+        state.unanswered_bytes += bytes;
+        let is_refused =
+            !self.account.is_allowed(state.unanswered_bytes) && !budget.has_room(bytes);
         state.refusals += usize::from(is_refused);
         if state.refusals >= REFUSALS_MAX {
             self.overrun.notify_one();
         }
-        let (activity, handling) = (self.clone(), Some(budget.account().charge(REQUEST_BYTES)));
-        OpenRequest { activity, is_refused, handling, _permit: None, may_stall: false }
+        let (activity, unanswered) = (self.clone(), budget.account().charge(bytes));
+        OpenRequest { activity, is_refused, unanswered, _permit: None, may_stall: false }
     }
 
     /// Resolves when the idle timeout expires, a response has gone unread for a whole period, or a
     /// burst of requests has found no memory.
     pub(crate) async fn stalled(&self) {
         let mut before = Weak::new();
-        while timeout(WRITE_STALL_MAX, self.overrun.notified()).await.is_err() {
+        loop {
+            if timeout(WRITE_STALL_MAX, self.overrun.notified()).await.is_ok() {
+                return warn!("closing an HTTP connection whose requests exceed `client_memory`");
+            }
             let is_idle = self.idle_since().is_some_and(|since| since.elapsed() >= IDLE_TIME_MAX);
             if is_idle || before.strong_count() > 0 {
                 return;
@@ -119,7 +143,7 @@ pub(crate) struct OpenRequest {
     /// Whether there is no memory even for an error response, which would also be held.
     pub(crate) is_refused: bool,
     /// Not in the connection's account, because waiting for the cluster is no stall.
-    handling: Option<Charge>,
+    unanswered: Charge,
     _permit: Option<Permit>,
     may_stall: bool,
 }
@@ -128,7 +152,14 @@ impl OpenRequest {
     pub(crate) fn respond(mut self, mut response: Response) -> Response<WatchedBody> {
         self._permit = response.extensions_mut().remove();
         self.may_stall = response.extensions().get::<MayStall>().is_some();
-        self.handling = None;
+        let mut state = self.activity.state();
+        state.unanswered_bytes -= self.unanswered.bytes();
+        if response.is_end_stream() {
+            let unflushed_bytes = state.unflushed.bytes() + REQUEST_BYTES;
+            state.unflushed.resize(unflushed_bytes);
+        }
+        drop(state);
+        self.unanswered.resize(0);
         let body_bytes = response.size_hint().lower() as usize;
         let unpolled = self.activity.account.charge(REQUEST_BYTES + body_bytes);
         let (waiting, request) = (Some(self.period()), Arc::new(self));
@@ -145,6 +176,7 @@ impl Drop for OpenRequest {
         let mut state = self.activity.state();
         let requests = state.requests - 1;
         state.set_requests(requests);
+        state.unanswered_bytes -= self.unanswered.bytes();
         state.refusals -= usize::from(self.is_refused);
         state.used_at = Instant::now();
     }
@@ -219,7 +251,7 @@ mod tests {
             "a/b",
             crate::common::accounts::Admission::take(&permits, None).unwrap(),
         );
-        let mut body = activity.begin_request().respond(response).into_body();
+        let mut body = activity.begin_request(&HeaderMap::new()).respond(response).into_body();
         assert!(stalls().await, "the body is not asked for");
         let mut next = || poll_fn(|context| Pin::new(&mut body).poll_frame(context)).now_or_never();
         assert!(next().is_none() && !stalls().await, "there is nothing to send");
@@ -235,16 +267,32 @@ mod tests {
     async fn a_burst_of_requests_is_counted_until_its_connection_is_closed() {
         let budget = Budget::of_process(0);
         let (greedy, modest) = (Activity::new(budget.account()), Activity::new(budget.account()));
-        let admitted = || Some(greedy.begin_request()).filter(|request| !request.is_refused);
+        let admitted =
+            || Some(greedy.begin_request(&HeaderMap::new())).filter(|request| !request.is_refused);
         let respond = |request: OpenRequest| request.respond(Response::new("x".into()));
         let unread = Vec::from_iter(std::iter::from_fn(admitted).map(respond).take(100_000));
         assert!(unread.len() <= budget.bytes_max() / REQUEST_BYTES, "{}", unread.len());
-        assert!(!modest.begin_request().is_refused && greedy.stalled().now_or_never().is_none());
-        let refused = [(); REFUSALS_MAX].map(|()| greedy.begin_request());
+        assert!(
+            !modest.begin_request(&HeaderMap::new()).is_refused
+                && greedy.stalled().now_or_never().is_none()
+        );
+        let refused = [(); REFUSALS_MAX].map(|()| greedy.begin_request(&HeaderMap::new()));
         assert!(greedy.stalled().now_or_never().is_some());
         drop((unread, refused));
-        assert!(budget.is_half_used());
+        assert!(greedy.table_bytes() > budget.bytes_max() / 2 && budget.is_half_used());
         drop(greedy);
+        assert_eq!(budget.used_bytes(), 0);
+    }
+
+    #[test]
+    fn responses_without_a_body_count_until_the_socket_takes_them() {
+        let budget = Budget::of_process(0);
+        let activity = Activity::new(budget.account());
+        for _ in 0..100 {
+            activity.begin_request(&HeaderMap::new()).respond(Response::new(Body::empty()));
+        }
+        assert_eq!(budget.used_bytes(), 100 * REQUEST_BYTES);
+        activity.on_flushed();
         assert_eq!(budget.used_bytes(), 0);
     }
 
@@ -253,7 +301,10 @@ mod tests {
         let budget = Budget::of_process(0);
         let (account, data) = (budget.account(), vec![0; budget.bytes_max() / 8 * 5]);
         let activity = Activity::new(account.clone());
-        let mut body = activity.begin_request().respond(Response::new(data.into())).into_body();
+        let mut body = activity
+            .begin_request(&HeaderMap::new())
+            .respond(Response::new(data.into()))
+            .into_body();
         for _ in 0..20 {
             poll_fn(|context| Pin::new(&mut body).poll_frame(context)).await.unwrap().unwrap();
             assert!(budget.stalled([((), &account)].into_iter()).is_empty());
@@ -265,7 +316,7 @@ mod tests {
         let (activity, mut response) =
             (Activity::new(Budget::default().account()), Response::new(Body::from("events")));
         response.extensions_mut().insert(MayStall);
-        let _unread = activity.begin_request().respond(response);
+        let _unread = activity.begin_request(&HeaderMap::new()).respond(response);
         assert!(timeout(10 * IDLE_TIME_MAX, activity.stalled()).await.is_err());
     }
 }

@@ -10,6 +10,7 @@ use tokio::time::{Instant, Sleep, sleep_until};
 
 use crate::common::limits::{HEADER_TIME_MAX, WRITE_STALL_MAX};
 use crate::common::options::Api;
+use crate::serving::activity::Activity;
 use crate::serving::https::Socket;
 use crate::serving::url_authority::FirstRequest;
 
@@ -19,6 +20,7 @@ const FIRST_BYTES: usize = 24;
 /// A connection that ends by itself when its client stalls.
 pub(crate) struct Watched {
     stream: Box<dyn Socket>,
+    activity: Activity,
     /// How many more bytes must arrive before `deadline`. The HTTP library's own timeouts start
     /// only after it has detected the protocol.
     first_bytes_left: usize,
@@ -29,11 +31,12 @@ pub(crate) struct Watched {
 }
 
 impl Watched {
-    pub(crate) fn new(stream: Box<dyn Socket>, api: Api) -> Watched {
+    pub(crate) fn new(stream: Box<dyn Socket>, activity: Activity, api: Api) -> Watched {
         let first_request = (api == Api::Etcd).then(FirstRequest::default);
         let deadline = sleep_until(Instant::now() + HEADER_TIME_MAX);
         Watched {
             stream,
+            activity,
             first_bytes_left: FIRST_BYTES,
             deadline: Some(Box::pin(deadline)),
             first_request,
@@ -121,7 +124,11 @@ impl AsyncWrite for Watched {
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         // TLS buffers output, so a flush can stall too.
         let result = Pin::new(&mut self.stream).poll_flush(context);
-        if result.is_ready() { result } else { self.after_write(context, result) }
+        if result.is_pending() {
+            return self.after_write(context, result);
+        }
+        self.activity.on_flushed();
+        result
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {

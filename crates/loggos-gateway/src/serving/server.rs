@@ -1,5 +1,6 @@
 //! Runs a gateway: its threads, its connections and its shutdown.
 
+use std::cmp::Reverse;
 use std::io;
 use std::net::{SocketAddr, TcpListener};
 use std::pin::pin;
@@ -8,12 +9,13 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use axum::Router;
+use axum::http::Version;
 use hyper::service::{Service, service_fn};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
 use hyper_util::server::graceful::GracefulShutdown;
 use hyper_util::service::TowerToHyperService;
-use loggos_budget::{Budget, EXHAUSTED, SWEEP_INTERVAL};
+use loggos_budget::{Budget, SWEEP_INTERVAL};
 use loggos_client::Compression;
 use loggos_gateway_common::pauses::ProcessPauses;
 use tokio::net::TcpStream;
@@ -248,7 +250,9 @@ impl OpenConnections {
     /// Closes the stalled connections that hold the most, if memory is short.
     fn close_stalled(&mut self) {
         self.taken.retain(|(_, task)| !task.is_finished());
-        let stalled = self.budget.stalled(self.taken.iter().map(|(of, task)| (task, &of.account)));
+        let mut stalled =
+            self.budget.stalled(self.taken.iter().map(|(of, task)| (task, &of.account)));
+        stalled.extend(self.with_largest_tables());
         if !stalled.is_empty() {
             tracing::warn!(
                 count = stalled.len(),
@@ -257,6 +261,22 @@ impl OpenConnections {
             );
         }
         stalled.into_iter().for_each(tokio::task::JoinHandle::abort);
+    }
+
+    /// If memory is short, the connections to close so that the tables of past bursts take no more
+    /// than an eighth of it.
+    fn with_largest_tables(&self) -> impl Iterator<Item = &tokio::task::JoinHandle<()>> {
+        let taken = self.taken.iter().filter(|_| self.budget.is_half_used());
+        let mut tables =
+            Vec::from_iter(taken.map(|(activity, task)| (activity.table_bytes(), task)));
+        tables.sort_by_key(|(bytes, _)| Reverse(*bytes));
+        let mut total: usize = tables.iter().map(|(bytes, _)| bytes).sum();
+        let total_max = self.budget.bytes_max() / 8;
+        tables.into_iter().map_while(move |(bytes, task)| {
+            let is_over = total > total_max;
+            total -= bytes;
+            is_over.then_some(task)
+        })
     }
 
     /// The HTTP/2 window of the next connection. The HTTP library buffers that much without a
@@ -320,7 +340,7 @@ fn serve_connection(
 ) -> Served {
     let (activity, window_bytes) = (Activity::new(open.budget.account()), open.window_bytes());
     let router = TowerToHyperService::new(router.clone());
-    let (of_requests, of_task) = (activity.clone(), activity.clone());
+    let [of_requests, of_socket, of_task] = [(); 3].map(|()| activity.clone());
     let (app, watcher) = (app.clone(), connections.watcher());
     let connection = async move {
         let opened =
@@ -331,19 +351,21 @@ fn serve_connection(
         let (socket, peer) = opened?;
         let service = service_fn(move |mut request: hyper::Request<_>| {
             peer.describe(request.extensions_mut());
-            request.extensions_mut().insert(RequestMemory::new(&of_requests.account));
+            let mut memory = RequestMemory::new(&of_requests.account);
+            memory.shares_window = request.version() == Version::HTTP_2;
+            request.extensions_mut().insert(memory);
             if let Some(refusal) = hosts.refusal(&request) {
                 request.extensions_mut().insert(refusal);
             }
-            let open = of_requests.begin_request();
+            let open = of_requests.begin_request(request.headers());
             // After a process pause, delay changes here too. The delay in `request_body.rs` misses
             // handlers that ignore the body.
             let settled_at = if request.method().is_safe() { None } else { pauses.settled_at() };
             let response = router.call(RequestBody::wrap(request, pauses.clone()));
             async move {
                 if open.is_refused {
-                    // The HTTP library resets the stream.
-                    return Err(EXHAUSTED);
+                    // This tells the client that it may safely repeat the request.
+                    return Err(h2::Error::from(h2::Reason::REFUSED_STREAM));
                 }
                 if let Some(at) = settled_at.filter(|at| Instant::now() < *at) {
                     sleep_until(at).await;
@@ -352,7 +374,7 @@ fn serve_connection(
                 Ok(open.respond(response))
             }
         });
-        let socket = TokioIo::new(Watched::new(socket, app.options.api));
+        let socket = TokioIo::new(Watched::new(socket, of_socket, app.options.api));
         let protocols = protocols(app.options.api, window_bytes);
         watcher.watch(protocols.serve_connection(socket, service).into_owned()).await
     };

@@ -39,6 +39,9 @@ const BULK_TIME: Duration = Duration::from_millis(200);
 /// The largest empty buffer that a connection keeps if the memory budget permits no more.
 const IDLE_BUFFER_BYTES_MAX: usize = 4096;
 
+/// A client that has been sent more than the sockets usually absorb is known to read its replies.
+const READER_BYTES_MIN: u64 = 256 * 1024;
+
 /// The maximum number of huge requests that are received at a time. The others wait in their
 /// sockets.
 const HUGE_UPLOADS_MAX: usize = 8;
@@ -136,8 +139,8 @@ struct Client {
     charge: Option<Charge>,
     /// Whether it exceeds its allowance now.
     is_charged: bool,
-    /// Whether it has ever emptied a queue that exceeded its allowance.
-    has_drained: bool,
+    /// The account of its waiting requests. They wait for the cluster, so they are no stall.
+    waiting: Option<Account>,
     /// Whether this is the pipe of a gateway in this process, which limits its own clients. It is
     /// never closed for want of memory.
     is_gateway: bool,
@@ -171,7 +174,7 @@ impl Client {
             is_dirty: false,
             charge: None,
             is_charged: false,
-            has_drained: false,
+            waiting: None,
             is_gateway: from.port() == 0,
         }
     }
@@ -287,9 +290,9 @@ impl Clients {
         let Some(client) = self.conns.get_mut(&conn).filter(|client| !client.is_gateway) else {
             return Ok(None);
         };
-        let buffers = client.charge.get_or_insert_with(|| self.memory.budget().account().charge(0));
+        let account = client.waiting.get_or_insert_with(|| self.memory.budget().account());
         let exhausted = || RequestError::new(ErrorCode::Overloaded, EXHAUSTED);
-        charge(buffers.account()).map(Some).ok_or_else(exhausted)
+        charge(account).map(Some).ok_or_else(exhausted)
     }
 
     pub(super) fn admission(&self) -> &Admission {
@@ -741,7 +744,11 @@ impl Clients {
         // A gateway may have reserved the whole budget for the very replies that it waits for.
         let is_allowed = |client: &Client| match client.queue.queued_bytes() {
             queued if client.is_gateway => queued < limits.client_queue_bytes_max,
-            0 if client.has_drained && budget.has_room_for_reader(REPLY_COPIES * bytes) => true,
+            0 if client.queue.sent_bytes() > READER_BYTES_MIN
+                && budget.has_room_for_reader(REPLY_COPIES * bytes) =>
+            {
+                true
+            }
             queued => REPLY_COPIES * (queued + bytes) <= ALLOWANCE_BYTES,
         };
         budget.has_room(REPLY_COPIES * bytes) || self.conns.get(&conn).is_none_or(is_allowed)
@@ -852,7 +859,6 @@ impl Clients {
         }
         client.queue.on_sent(parts);
         if client.is_charged {
-            client.has_drained |= client.queue.queued_bytes() == 0;
             client.settle(&self.memory, 0);
         }
         client.mark_dirty(conn, &mut self.dirty);

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use loggos_base::limits::GROUPS_MAX;
 use loggos_base::{BlockPool, GroupId, Instant, NodeId};
+use loggos_budget::{Budget, SWEEP_INTERVAL};
 use loggos_io::{Channel, ConnId, Event, Io, Net, Wait};
 use loggos_protocol::decode_routed_hello;
 
@@ -61,7 +62,7 @@ impl Forwarder {
     }
 
     /// Counts the relayed bytes against `budget`.
-    pub fn set_client_memory(&mut self, budget: loggos_budget::Budget) {
+    pub fn set_client_memory(&mut self, budget: Budget) {
         self.relays.set_budget(budget);
     }
 
@@ -76,7 +77,8 @@ impl Forwarder {
     /// How long the thread may sleep.
     pub fn wait(&self, now: Instant) -> Wait {
         let at = Instant::earliest([self.clients.next_deadline(), self.relays.next_deadline()]);
-        Wait::AtMost(at.map_or(SLEEP_MAX, |at| at.since(now)))
+        let sleep_max = if self.relays.needs_sweeps() { SWEEP_INTERVAL } else { SLEEP_MAX };
+        Wait::AtMost(at.map_or(sleep_max, |at| at.since(now).min(sleep_max)))
     }
 
     /// Handles the group's events, without waiting.

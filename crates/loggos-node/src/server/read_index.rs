@@ -18,6 +18,10 @@ use super::record_read::RecordRead;
 use super::side_effects::HeldRequest;
 use crate::wire::RequestId;
 
+/// A request above this size is refused while this many wait. Queries of keys are charged instead.
+const SMALL_BYTES_MAX: usize = 512;
+const LARGE_WAITS_MAX: usize = 2048;
+
 /// A request, and what it needs once its read index is confirmed.
 #[derive(Debug)]
 pub(super) enum AwaitingReadIndex {
@@ -101,6 +105,11 @@ impl ReadIndexWaits {
     pub(super) fn next_number(&mut self) -> u64 {
         self.last += 1;
         self.last
+    }
+
+    /// Whether to refuse a request of this size. The node's own limit allows for small ones only.
+    pub(super) fn is_too_long_for(&self, bytes: usize) -> bool {
+        bytes > SMALL_BYTES_MAX && self.waiting.len() >= LARGE_WAITS_MAX
     }
 
     pub(super) fn insert(&mut self, number: u64, request: AwaitingReadIndex) {

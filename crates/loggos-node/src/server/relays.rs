@@ -101,6 +101,11 @@ impl Relays {
         stalled.into_iter().for_each(|conn| self.close(io, conn));
     }
 
+    /// Whether [`Relays::close_stalled`] must be called regularly.
+    pub(super) fn needs_sweeps(&self) -> bool {
+        !self.sides.is_empty() && self.memory.budget().is_half_used()
+    }
+
     fn close(&mut self, io: &mut impl Io, conn: ConnId) {
         if self.sides.contains_key(&conn) {
             Net::close(io, conn);

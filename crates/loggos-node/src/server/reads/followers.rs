@@ -138,9 +138,10 @@ impl ReadService {
         at: &mut Backend<'_, I>,
         conn: ConnId,
     ) {
+        // A client that reads need not queue behind those that do not. It gets one reply at a time.
+        let mut may_retry = true;
         for key in self.followers.of_conn(conn) {
-            // A client that reads need not queue behind those that do not.
-            self.followers.starved.remove(&key);
+            may_retry = may_retry && self.followers.starved.remove(&key).is_none();
             self.serve_follower(at, key);
         }
     }

@@ -18,7 +18,7 @@ use loggos_protocol::{ClockStatus, LimitStatus, has_block_header, spanning};
 use loggos_state::{Command, CommandKind, CommandOutcome, PositionRange};
 
 use super::Server;
-use crate::node::{Reply, RequestHandle};
+use crate::node::{Rejection, Reply, RequestHandle};
 use crate::server::access::{admit_in_session, check_log, check_request, level_of_denial};
 use crate::server::accounts::Principal;
 use crate::server::acl_limits::check_acl_limits;
@@ -113,6 +113,14 @@ impl Server {
             Request::Tail { request, log, level } => {
                 let log = log.within_group();
                 self.await_read_index(io, level, AwaitingReadIndex::Tail { conn, request, log });
+            }
+            Request::FindLog { name, .. } | Request::ListLogs { after: name, .. }
+                if self.read_index.is_too_long_for(name.len()) =>
+            {
+                self.clients.fail(conn, id, Rejection::Overloaded);
+            }
+            Request::Access { asked, .. } if self.read_index.is_too_long_for(asked.len()) => {
+                self.clients.fail(conn, id, Rejection::Overloaded);
             }
             Request::FindLog { request, name, level } => {
                 let (name, is_linearizable) = (name.to_owned(), level != ReadLevel::Local);
