@@ -15,8 +15,8 @@ use loggos_protocol::{FrameEncoder, FrameKind, GroupId, PayloadStamp};
 use serde_json::json;
 
 use super::kafka::client::{Kafka, batch, record};
-use crate::harness::http::{Gateways, get, open, send, try_request};
-use crate::harness::{free_address, handshake, wait_for};
+use crate::harness::http::{Gateways, get, open, send, try_request, wait_until_ready};
+use crate::harness::{Cluster, LARGE_SEGMENTS, free_address, handshake, secure, wait_for};
 
 const RECORD_BYTES: usize = 500_000;
 /// What stalled clients may add to the peak of a node with 256 MiB. They may hold 64 MiB.
@@ -146,25 +146,30 @@ fn unfinished_requests_of_watch_streams_are_counted() {
 }
 
 #[test]
-fn a_burst_over_http_is_delayed_and_a_huge_record_is_read() {
-    let node = Node::start();
-    let (http, record) = (&node.gateways.http, vec![b'x'; 15_000_000]);
-    let append = || {
-        let raw = [("content-type", "application/octet-stream")];
-        try_request(http, "POST /api/v1/logs/default/records", &raw, &record[..1_000_000]).unwrap()
-    };
+fn a_burst_of_appends_over_http_is_delayed() {
+    let (node, record) = (Node::start(), vec![b'x'; 1_000_000]);
+    let (http, raw) = (&node.gateways.http, [("content-type", "application/octet-stream")]);
+    let append = || try_request(http, "POST /api/v1/logs/default/records", &raw, &record).unwrap();
     // Together they need half as much again as the budget.
     std::thread::scope(|threads| {
         for _ in 0..32 {
             threads.spawn(|| assert_eq!(append().status, 200));
         }
     });
-    let cluster = &node.gateways.cluster;
+}
+
+#[test]
+fn a_huge_record_is_read_over_http() {
+    secure::choose(None);
+    let (http, record) = (free_address(), vec![b'x'; 15_000_000]);
+    let mut cluster = Cluster::formatted_with(1, &LARGE_SEGMENTS);
+    cluster.start_node_with(0, &["--memory-bytes", "256M", "--http", &http]);
+    wait_until_ready(&http);
     let file = cluster.dir.path().join("record");
     std::fs::write(&file, &record).unwrap();
     cluster.command("log create huge --record-bytes-max 16MiB").unwrap();
     cluster.command(&format!("append --log huge --file {}", file.display())).unwrap();
-    (0..4).for_each(|_| assert!(get(http, "/api/v1/logs/huge/records/0").body == record));
+    (0..4).for_each(|_| assert!(get(&http, "/api/v1/logs/huge/records/0").body == record));
 }
 
 #[test]
