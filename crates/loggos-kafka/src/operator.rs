@@ -3,7 +3,7 @@
 
 use std::error::Error;
 
-use loggos_client::{Client, LogStatus, Secret};
+use loggos_client::{Client, LogId, LogStatus, ReadLevel, Secret};
 use serde::Serialize;
 
 use crate::api::{Change, Changes, Search, TopicKey};
@@ -201,9 +201,13 @@ impl Operator {
                     .into())
             }
             Destination::TimeMs(time_ms) => {
-                let search = Search::without_quota(&self.client, log);
+                // The records behind an open transaction cannot be searched, so none is skipped.
+                let client = self.client.of_log(LogId(log.log));
+                let stable = client.stable_position(ReadLevel::ReadIndex).await?;
+                let readable = LogStatus { tail: stable.0.clamp(*first, *tail), ..log.clone() };
+                let search = Search::without_quota(&self.client, &readable);
                 let found = search.first_since(time_ms.try_into().unwrap_or(i64::MAX)).await?;
-                Ok(found.map_or(*tail, |found| found.offset))
+                Ok(found.map_or(readable.tail, |found| found.offset))
             }
         }
     }

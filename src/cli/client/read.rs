@@ -1,5 +1,6 @@
 //! `loggos read` and `loggos tail`.
 
+use std::ops::Range;
 use std::sync::mpsc::{SyncSender, sync_channel};
 use std::time::Duration;
 
@@ -40,15 +41,16 @@ pub(crate) fn run(args: &ReadArgs) -> Result<(), CliError> {
         client = connect(&args.target)?;
     }
     let client = select_log_at(client, &args.log, args.level.into())?;
-    let next = match (args.since, args.last) {
+    let since_ms = args.since.map(|time| time.to_ms(crate::cli::args::now_ms()));
+    let next = match (since_ms, args.last) {
         (None, None) => from,
         (None, Some(count)) => {
             let tail =
                 client.tail(args.level.into()).map_err(|error| describe(&error, args.level))?;
             Position(to.map_or(tail, |to| to.min(tail)).0.saturating_sub(count))
         }
-        (Some(time), _) => {
-            let found = client.find_time(time.to_ms(crate::cli::args::now_ms()), args.level.into());
+        (Some(since_ms), _) => {
+            let found = client.find_time(since_ms, args.level.into());
             found.map_err(|error| describe(&error, args.level))?
         }
     };
@@ -82,7 +84,9 @@ pub(crate) fn run(args: &ReadArgs) -> Result<(), CliError> {
     for batch in batches {
         let in_range =
             to.map_or(batch.count(), |to| batch.positions().take_while(|at| *at < to).count());
-        let printed = print(&mut output, &batch, in_range, &mut left, args);
+        // The search ends early at an open transaction, or if the time has yet to come.
+        let too_old = batch.parts().take_while(|(_, time_ms)| Some(*time_ms) < since_ms).count();
+        let printed = print(&mut output, &batch, too_old..in_range, &mut left, args);
         output.flush().and(printed)?;
         if left == 0 || (args.follow && output.is_closed()) {
             return Ok(());
@@ -170,24 +174,25 @@ impl Scan {
     }
 }
 
-/// Prints the first `count` records of a batch, while any are `left` to print.
+/// Prints the records of a batch with these `indexes`, while any are `left` to print.
 fn print(
     output: &mut Output,
     batch: &RecordBatch,
-    count: usize,
+    indexes: Range<usize>,
     left: &mut u64,
     args: &ReadArgs,
 ) -> Result<(), CliError> {
     if !args.json && batch.first_lost().is_none() {
-        let count = (*left).min(count as u64);
+        let count = (*left).min(indexes.len() as u64);
         *left -= count;
-        for (record, _) in batch.parts().take(count as usize) {
+        for (record, _) in batch.parts().skip(indexes.start).take(count as usize) {
             output.write(record.body)?;
             output.write(b"\n")?;
         }
         return Ok(());
     }
-    let wanted = batch.iter().take(count).filter(|record| !(args.skip_lost && record.is_lost()));
+    let records = batch.iter().take(indexes.end).skip(indexes.start);
+    let wanted = records.filter(|record| !(args.skip_lost && record.is_lost()));
     for record in wanted.take(usize::try_from(*left).unwrap_or(usize::MAX)) {
         if args.json {
             output.json(&PrintedRecord::new(&record))?;

@@ -147,6 +147,26 @@ fn log_show_finds_the_newest_record_before_undecided_and_aborted_ones() {
 }
 
 #[test]
+fn a_read_since_a_time_skips_the_older_records_of_an_open_transaction() {
+    let http::Gateways { cluster, http, .. } = &http::Gateways::start(&[]);
+    let client = cluster.client();
+    // Its timeout ends it while both reads wait.
+    leave_open_at(&client, GroupId(0), &[LogId(0)], Duration::from_secs(3));
+    client.append(&["older"]).unwrap();
+    std::thread::sleep(Duration::from_millis(5));
+    let since_ms = std::time::UNIX_EPOCH.elapsed().unwrap().as_millis();
+    std::thread::sleep(Duration::from_millis(5));
+    client.append(&["newer"]).unwrap();
+    std::thread::scope(|threads| {
+        let path = format!("/api/v1/logs/default/records?since_ms={since_ms}&wait_ms=30000");
+        let page = threads.spawn(move || get(http, &path).ok());
+        assert_eq!(cluster.command(&format!("read --since {since_ms}")).unwrap(), "newer\n");
+        let page = page.join().unwrap();
+        assert!(page["records"].as_array().unwrap().iter().all(|it| it["position"] == 2), "{page}");
+    });
+}
+
+#[test]
 fn an_abandoned_transaction_times_out_even_after_a_restart() {
     let mut cluster = start(1);
     let logs = create_logs(&cluster.client());

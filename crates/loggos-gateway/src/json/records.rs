@@ -407,7 +407,10 @@ pub(crate) async fn read(
     let (timeline, batch, admission) =
         caller.app.huge_responses.admit(&caller.memory, read).await?;
     let accepted = if accepts(&headers, NDJSON) { Format::Ndjson } else { Format::Json };
-    let page = render(&batch, query.format.unwrap_or(accepted), query.encoding, admission);
+    // The search for a time ends early at an open transaction, or if the time has yet to come.
+    let records = batch.iter().skip_while(|record| Some(record.timestamp_ms) < query.since_ms);
+    let format = query.format.unwrap_or(accepted);
+    let page = render(&batch, records.collect(), format, query.encoding, admission);
     Ok((timeline, page).into_response())
 }
 
@@ -482,6 +485,7 @@ async fn read_until(
 /// A [`RecordPage`], or one record per line. It is rendered while the client reads it.
 fn render(
     batch: &RecordBatch,
+    records: Vec<Record>,
     format: Format,
     encoding: Encoding,
     admission: Admission,
@@ -495,10 +499,10 @@ fn render(
             start.truncate(start.len() - PAGE_END.len());
             ("application/json", start, ",", PAGE_END)
         }
-        Format::Ndjson => (NDJSON, Vec::new(), "\n", if batch.count() == 0 { "" } else { "\n" }),
+        Format::Ndjson => (NDJSON, Vec::new(), "\n", if records.is_empty() { "" } else { "\n" }),
     };
     // The records share the batch's memory, so their data is not copied.
-    let mut records = batch.iter().collect::<Vec<Record>>().into_iter();
+    let mut records = records.into_iter();
     let mut separator = "";
     let mut has_ended = false;
     let pieces = from_fn(move || {

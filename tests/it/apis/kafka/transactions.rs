@@ -257,6 +257,19 @@ fn committed_consumers_get_only_committed_records() {
     }
 }
 
+#[test]
+fn a_seek_to_a_time_stops_at_an_open_transaction() {
+    let (cluster, broker) = start();
+    let mut producer = Producer::start(&broker, true);
+    producer.send(0).unwrap();
+    producer.end(true).unwrap();
+    committed_up_to(&mut Kafka::connect(&broker), 0, 1);
+    producer.send(0).unwrap();
+    let seek = "kafka seek g --topic t --to-time 2200-01-01 --dry-run --json";
+    let planned = cluster.command(seek).unwrap();
+    assert_eq!(planned.matches(r#""to":1"#).count(), 1, "{planned}");
+}
+
 /// The end of a partition for `read_committed`, according to ListOffsets.
 fn committed_end(kafka: &mut Kafka, index: i32) -> i64 {
     try_committed_end(kafka, index).unwrap()
