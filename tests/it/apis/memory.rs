@@ -159,6 +159,25 @@ fn a_burst_of_appends_over_http_is_delayed() {
 }
 
 #[test]
+fn steady_uploads_that_fill_the_budget_are_no_stall() {
+    let node = Node::start();
+    let head = "POST /api/v1/logs/default/records HTTP/1.1\r\nhost: localhost\r\n\
+                content-type: application/octet-stream\r\ncontent-length: 1000000\r\n\r\n";
+    let mut streams =
+        Vec::from_iter((0..20).map(|_| TcpStream::connect(&node.gateways.http).unwrap()));
+    streams.iter_mut().for_each(|stream| stream.write_all(head.as_bytes()).unwrap());
+    for _ in 0..50 {
+        streams.iter_mut().for_each(|stream| stream.write_all(&[b'x'; 20_000]).unwrap());
+        std::thread::sleep(std::time::Duration::from_millis(60));
+    }
+    for mut stream in streams {
+        let mut status = [0; 12];
+        stream.read_exact(&mut status).unwrap();
+        assert_eq!(&status, b"HTTP/1.1 200");
+    }
+}
+
+#[test]
 fn a_huge_record_is_read_over_http() {
     secure::choose(None);
     let (http, record) = (free_address(), vec![b'x'; 15_000_000]);

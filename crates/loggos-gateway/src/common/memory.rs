@@ -19,6 +19,8 @@ use crate::common::request::{content_length, read_body};
 
 /// A body is held as received, as parsed, and as encoded for the node.
 const BODY_COPIES: usize = 3;
+/// An upload that is counted in advance is no stall if it takes no more sweeps than this.
+const STEADY_UPLOAD_SWEEPS: usize = 16;
 /// How often a stream that was refused checks whether there is memory again.
 pub(crate) const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 /// How long a request waits for memory, so that a burst is delayed instead of refused.
@@ -35,7 +37,7 @@ pub(crate) fn exhausted() -> ApiError {
 pub(crate) struct RequestMemory {
     account: Account,
     held: Arc<Mutex<Charge>>,
-    /// Whether an unread body would hold up the connection's other requests, as in HTTP/2.
+    /// Whether an unread body would hold up other requests on its HTTP/2 connection.
     pub(crate) shares_window: bool,
 }
 
@@ -90,17 +92,18 @@ impl RequestMemory {
         bytes_max: usize,
     ) -> Result<Bytes, ApiError> {
         let declared = content_length(headers).filter(|bytes| *bytes <= bytes_max);
-        let reserved = BODY_COPIES * declared.unwrap_or(0);
-        let deadline = Instant::now() + ROOM_WAIT_MAX;
-        while let Err(error) = self.hold(reserved) {
-            if self.shares_window {
-                return Err(error);
-            }
+        let Some(declared) = declared.filter(|_| !self.shares_window) else {
+            let body = read_body(headers, body, bytes_max, |bytes| self.hold_body(bytes)).await?;
+            self.note_arrival();
+            return Ok(body);
+        };
+        let (reserved, deadline) = (BODY_COPIES * declared, Instant::now() + ROOM_WAIT_MAX);
+        while self.hold(reserved).is_err() {
             self.wait_until(deadline, reserved).await?;
         }
         let admit = |bytes| {
-            self.account.note_progress(BODY_COPIES * bytes);
-            if declared.is_some() { Ok(()) } else { self.hold(BODY_COPIES * bytes) }
+            self.account.note_progress(STEADY_UPLOAD_SWEEPS * BODY_COPIES * bytes);
+            Ok(())
         };
         let body = read_body(headers, body, bytes_max, admit).await?;
         self.note_arrival();

@@ -95,6 +95,10 @@ impl Activity {
         (state.requests == 0).then_some(state.used_at)
     }
 
+    pub(crate) fn has_requests(&self) -> bool {
+        self.state().requests > 0
+    }
+
     pub(crate) fn table_bytes(&self) -> usize {
         self.state().tables.bytes()
     }

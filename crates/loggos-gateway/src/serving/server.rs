@@ -352,7 +352,8 @@ fn serve_connection(
         let service = service_fn(move |mut request: hyper::Request<_>| {
             peer.describe(request.extensions_mut());
             let mut memory = RequestMemory::new(&of_requests.account);
-            memory.shares_window = request.version() == Version::HTTP_2;
+            memory.shares_window =
+                request.version() == Version::HTTP_2 && of_requests.has_requests();
             request.extensions_mut().insert(memory);
             if let Some(refusal) = hosts.refusal(&request) {
                 request.extensions_mut().insert(refusal);
