@@ -242,19 +242,25 @@ impl Log {
     /// node continues as if its log had been truncated there. Returns the truncation record once it
     /// is durable.
     ///
-    /// No entry is removed, because peers may have lost their copies too. Any new entry for those
-    /// slots holds the chosen value, since the node's promise is not below the ballot of any entry.
+    /// No entry is removed, although other values may now be chosen for those slots. Until the
+    /// record is cleared, every start must therefore call [`Log::limit_replay`]. Otherwise a crash
+    /// after the damaged slot has been written again would bring the later entries back.
     ///
     /// # Errors
     /// The record cannot be written.
     pub fn end_replay_at<S: Storage>(
         &mut self,
         storage: &mut S,
-        damage: &Damage,
+        (slot, damage): (Slot, &Damage),
     ) -> Result<TruncationRecord, LogError> {
-        let record = TruncationRecord { kind: TruncationKind::Damaged, what: damage.to_string() };
+        let record = TruncationRecord::of_discard(slot, damage);
         recovery::truncation::write(storage, &self.shared.folder, &self.shared.options, &record)?;
         Ok(record)
+    }
+
+    /// Makes the replay end with the slot `last`.
+    pub fn limit_replay(&mut self, last: Slot) {
+        self.replay.limit(last);
     }
 
     /// Durably removes the truncation record. This blocks, which is acceptable because it happens

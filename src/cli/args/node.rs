@@ -247,8 +247,8 @@ pub(crate) struct ServeArgs {
     /// Verify every log entry before serving, instead of in the background afterwards
     #[arg(long)]
     pub verify_at_start: bool,
-    /// After `recover`: if no other survivor can repair a damaged entry, use this to discard the
-    /// node's records from that entry on
+    /// After `recover`: discard this node's records from a damaged entry on, without asking the
+    /// other survivors for it. Use it only once a start without it has not repaired the entry
     #[arg(long)]
     pub discard_damaged: bool,
     /// Verify full segments, checkpoints and the promise file in the background, once in this many

@@ -9,7 +9,7 @@ use loggos_client::{ClientOptions, LOST_HEADER, LogId, Position, ReadLevel};
 use serde_json::Value;
 
 use crate::harness;
-use crate::harness::segments::{append, check_records, flip_record, read_own};
+use crate::harness::segments::{append, check_records, flip, flip_record, read_own};
 use crate::harness::{Cluster, free_address, run, wait_for};
 
 /// The report, or the message of a refusal.
@@ -84,12 +84,29 @@ fn damage_that_no_survivor_can_repair_is_discarded_only_on_request() {
     (0..2).for_each(|index| cluster.kill_node(index));
     (0..2).for_each(|index| cluster.start_node_with(index, &["--discard-damaged"]));
     append(&cluster, 2..4);
-    cluster.wait_until_equal();
     (0..2).for_each(|index| cluster.kill_node(index));
     (0..2).for_each(|index| cluster.start_node(index));
     append(&cluster, 4..5);
-    cluster.wait_until_equal();
-    (0..2).for_each(|index| check_records(&cluster, index, 0..5));
+    for index in 0..2 {
+        wait_for("it has everything", || cluster.nodes[index].status().filter(|of| of.tail == 5));
+        check_records(&cluster, index, 0..5);
+    }
+}
+
+#[test]
+fn discarded_records_stay_discarded_once_the_damaged_slot_can_be_read() {
+    let mut cluster = Cluster::start_with(3, &["--segment-bytes", "4194304"], &[]);
+    append(&cluster, 0..15);
+    cluster.wait_until_durable();
+    (0..3).for_each(|index| cluster.kill_node(index));
+    recover(&cluster, 0, "--abandon-members 3 --survivors 1,2").expect("it fits");
+    // The second flip mends the entry, as a new value for its slot would.
+    for flags in [&["--discard-damaged"][..], &[]] {
+        flip(&cluster.nodes[0].data, 2, 500_000);
+        cluster.start_node_with(0, flags);
+        assert_eq!(wait_for("it answers", || cluster.nodes[0].status()).tail, 4);
+        cluster.kill_node(0);
+    }
 }
 
 #[test]

@@ -39,6 +39,11 @@ impl StartupReplay {
         StartupReplay { through, is_flagged, bytes: 0 }
     }
 
+    /// Leaves out the slots after `last`. Their entries stay unverified, so any flag stays too.
+    pub(crate) fn limit(&mut self, last: Slot) {
+        (self.through, self.is_flagged) = (self.through.min(last), false);
+    }
+
     /// The bytes of the entries that were replayed.
     pub(crate) fn bytes(&self) -> u64 {
         self.bytes

@@ -16,11 +16,11 @@
 
 use std::io;
 
-use loggos_base::BlockPool;
 use loggos_base::limits::BLOCK_SIZE;
+use loggos_base::{BlockPool, Slot};
 use loggos_io::{FileId, FileOptions, Storage, is_full};
 
-use crate::error::LogError;
+use crate::error::{Damage, LogError};
 use crate::format::block_header::{CHECKSUM_AT, Owner, TRUNCATION_BLOCK};
 use crate::format::described_file::{self, get_text, put_text};
 use crate::format::headers::{get_u32, join, put_u32};
@@ -33,6 +33,8 @@ const TRUNCATION_RESERVE: &str = "reserve-cut";
 /// Earlier versions wrote the record under this name first.
 pub(crate) const TRUNCATION_TEMPORARY: &str = "cut.tmp";
 const TEXT_AT: usize = 28;
+/// Begins the text of a record whose entries are still in the log. The first slot follows.
+const DISCARDED: &str = "discarded from slot ";
 
 /// Why the log's end was truncated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -50,6 +52,18 @@ pub struct TruncationRecord {
     pub kind: TruncationKind,
     /// A human-readable description of the location and the cause.
     pub what: String,
+}
+
+impl TruncationRecord {
+    pub(crate) fn of_discard(first: Slot, damage: &Damage) -> TruncationRecord {
+        let what = format!("{DISCARDED}{} on: {damage}", first.0);
+        TruncationRecord { kind: TruncationKind::Damaged, what }
+    }
+
+    /// The slot at which [`crate::Log::end_replay_at`] has ended an earlier replay.
+    pub fn first_discarded(&self) -> Option<Slot> {
+        self.what.strip_prefix(DISCARDED)?.split_once(' ')?.0.parse().ok().map(Slot)
+    }
 }
 
 fn encode(owner: &Owner, record: &TruncationRecord, block: &mut [u8]) {

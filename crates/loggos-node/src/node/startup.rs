@@ -51,6 +51,10 @@ pub(super) fn open_log<I: Storage>(
     }
     applier.audit_checkpoint();
     let checkpoint = applier.machine().applied();
+    if let Some(first) = recovered.truncation.as_ref().and_then(TruncationRecord::first_discarded) {
+        recovered.chosen = recovered.chosen.min(Slot(first.0 - 1).max(checkpoint));
+        log.limit_replay(recovered.chosen);
+    }
     let (mut founding, mut newer) = (None, None);
     let replayed = log.replay(io, &mut |slot, ballot, batch| {
         if slot == Slot(1) && options.group == GroupId(0) {
@@ -71,17 +75,14 @@ pub(super) fn open_log<I: Storage>(
                 && !options.log.has_only_learners
                 && damage.slot == Some(applied.next().0) =>
         {
-            // After an earlier start has discarded these slots, new values may have been chosen.
-            let has_discarded = recovered.truncation.as_ref().map(|record| record.kind)
-                == Some(TruncationKind::Damaged);
-            if discards || (has_abandoned && has_discarded) {
-                recovered.truncation = Some(log.end_replay_at(io, &damage)?);
+            if discards {
+                recovered.truncation = Some(log.end_replay_at(io, (applied.next(), &damage))?);
             } else {
                 warn!(%damage, "a chosen slot is damaged: no vote until a peer has sent it");
                 if has_abandoned {
                     warn!(
-                        "if no survivor has that slot, restart this node with --discard-damaged, \
-                         which discards its records from that slot on"
+                        "if that slot does not arrive although all survivors run and have disk \
+                         space, --discard-damaged discards this node's records from there on"
                     );
                 }
                 let damaged = (applied.next(), log.identify_value(io, applied.next()));
