@@ -740,6 +740,12 @@ impl Clients {
     /// Whether there is memory to queue a reply of this size.
     #[inline]
     pub(super) fn has_memory(&self, conn: ConnId, bytes: usize, limits: &ServerLimits) -> bool {
+        self.memory.budget().has_room(REPLY_COPIES * bytes)
+            || self.may_overdraw(conn, bytes, limits)
+    }
+
+    #[cold]
+    fn may_overdraw(&self, conn: ConnId, bytes: usize, limits: &ServerLimits) -> bool {
         let budget = self.memory.budget();
         // A gateway may have reserved the whole budget for the very replies that it waits for.
         let is_allowed = |client: &Client| match client.queue.queued_bytes() {
@@ -751,7 +757,7 @@ impl Clients {
             }
             queued => REPLY_COPIES * (queued + bytes) <= ALLOWANCE_BYTES,
         };
-        budget.has_room(REPLY_COPIES * bytes) || self.conns.get(&conn).is_none_or(is_allowed)
+        self.conns.get(&conn).is_none_or(is_allowed)
     }
 
     /// Whether the client's queue has room for a huge reply. Without this check, many waiting reads

@@ -74,6 +74,13 @@ impl Followers {
         self.all.range(all).map(|(key, _)| *key).collect()
     }
 
+    /// A client that reads need not queue behind those that do not. It gets one reply at a time.
+    #[cold]
+    fn let_one_retry(&mut self, conn: ConnId) {
+        let all = (conn, RequestId(0))..=(conn, RequestId(u64::MAX));
+        self.starved.extract_if(all, |_, _| true).next();
+    }
+
     /// Drops the subscriptions of a closed connection.
     pub(super) fn drop_conn(&mut self, conn: ConnId) {
         for key in self.of_conn(conn) {
@@ -138,10 +145,10 @@ impl ReadService {
         at: &mut Backend<'_, I>,
         conn: ConnId,
     ) {
-        // A client that reads need not queue behind those that do not. It gets one reply at a time.
-        let mut may_retry = true;
+        if self.has_starved() {
+            self.followers.let_one_retry(conn);
+        }
         for key in self.followers.of_conn(conn) {
-            may_retry = may_retry && self.followers.starved.remove(&key).is_none();
             self.serve_follower(at, key);
         }
     }
