@@ -29,6 +29,8 @@ const REPLACED_WITHIN: Duration = Duration::from_mins(3);
 /// A rebuild on the same node takes five epochs, which must fit the full voter's reserve of one
 /// segment. The smallest simulated segments have 18 blocks, and real ones at least a thousand.
 const REBUILD_SEGMENT_BYTES_MIN: u64 = 32 * BLOCK_SIZE as u64;
+/// The disk may never fill, for example if the log has been spread to another group.
+const BALLAST_RECORDS_MAX: usize = 2000;
 const BALLAST_BYTES: usize = ENTRY_BYTES_MAX / 3;
 
 pub(super) async fn run(
@@ -167,8 +169,11 @@ async fn fill_disk(
     let has_room =
         || shared.borrow().nodes[&id].replica(group).is_some_and(|of| of.log().has_room());
     let mut behind_bytes = pick(rng, &[0, 3, 3, 3]) * plan.segment_bytes;
-    while has_room() || behind_bytes > 0 {
+    for _ in 0..BALLAST_RECORDS_MAX {
         if !has_room() {
+            if behind_bytes == 0 {
+                break;
+            }
             behind_bytes = behind_bytes.saturating_sub(BALLAST_BYTES as u64);
         }
         let append = || {
